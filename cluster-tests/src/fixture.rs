@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 
 use packmaster_sim::history;
 use packmaster_sim::history::{
-    ClientRecords, Files, History, HistoryStats, LocalReads, Outcome, Session, Step, Tag, Time,
-    What,
+    ClientRecords, Files, History, HistoryStats, LocalReads, Outcome, Session, SessionEventKind,
+    Step, Tag, Time,
 };
 use packmaster_sim::rng::Rng;
 use serde_json::Value;
@@ -328,7 +328,7 @@ fn judge(cluster: &Cluster, sessions: Vec<Session>) -> HistoryStats {
 fn last_acknowledged(sessions: &[Session]) -> Option<Tag> {
     let events = sessions.iter().flat_map(|session| &session.events);
     let acknowledged = events.filter_map(|event| match &event.what {
-        What::Commit(commit) if commit.outcome == Outcome::Acknowledged => {
+        SessionEventKind::Commit(commit) if commit.outcome == Outcome::Acknowledged => {
             Some((event.answered, commit.tag))
         }
         _ => None,

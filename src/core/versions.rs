@@ -19,7 +19,7 @@ use crate::admin::shell::printable;
 /// The version of this program.
 pub const PROGRAM_VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The protocol versions that this program speaks.
-pub const PROTOCOLS: Protocols = Protocols { oldest: 1, newest: 1 };
+pub const PROTOCOLS: ProtocolVersionRange = ProtocolVersionRange { oldest: 1, newest: 1 };
 /// The newest format of a data directory that this program can use, and the one that it writes.
 pub const DIRECTORY_FORMAT: u32 = 1;
 /// The oldest format that this program can use. It is never raised: every release opens what earlier ones have stored.
@@ -27,22 +27,22 @@ pub const OLDEST_DIRECTORY_FORMAT: u32 = 1;
 
 /// An inclusive range of protocol versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Protocols {
+pub struct ProtocolVersionRange {
     /// The oldest version in the range.
     pub oldest: u32,
     /// The newest version in the range.
     pub newest: u32,
 }
 
-impl Protocols {
+impl ProtocolVersionRange {
     /// The newest version in both ranges.
-    pub fn shared_with(self, other: Protocols) -> Option<u32> {
+    pub fn shared_with(self, other: ProtocolVersionRange) -> Option<u32> {
         Some(self.newest.min(other.newest))
             .filter(|version| *version >= self.oldest.max(other.oldest))
     }
 }
 
-impl fmt::Display for Protocols {
+impl fmt::Display for ProtocolVersionRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.oldest == self.newest {
             write!(f, "protocol version {}", self.oldest)
@@ -62,7 +62,7 @@ impl fmt::Display for Protocols {
 )]
 pub struct NoSharedProtocol {
     program: String,
-    theirs: Protocols,
+    theirs: ProtocolVersionRange,
 }
 
 /// A hello with the versions of this program, and nothing else.
@@ -79,7 +79,7 @@ pub fn hello() -> Hello {
 /// The protocol version of a connection on which the other side has sent this hello.
 pub fn negotiate(hello: &Hello) -> Result<u32, NoSharedProtocol> {
     let oldest = hello.protocol_version;
-    let theirs = Protocols { oldest, newest: hello.protocol_newest.max(oldest) };
+    let theirs = ProtocolVersionRange { oldest, newest: hello.protocol_newest.max(oldest) };
     PROTOCOLS.shared_with(theirs).ok_or_else(|| {
         let program = match hello.program_version.as_str() {
             "" => "of an unknown version".to_owned(),
@@ -98,13 +98,17 @@ pub fn formats() -> Formats {
     }
 }
 
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::ProtocolVersionRange as Protocols;
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn both_sides_choose_the_newest_shared_version() {
-        let range = |(oldest, newest)| Protocols { oldest, newest };
+        let range = |(oldest, newest)| ProtocolVersionRange { oldest, newest };
         let cases = [
             ((1, 1), (1, 1), Some(1)),
             ((1, 1), (1, 2), Some(1)),

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use packmaster_core::admin::rfc3339;
 use packmaster_core::clock::{TOLERANCE_US, is_marked_false};
-use packmaster_core::shelf::{Moment, Progress, Scan, ScanItem};
+use packmaster_core::shelf::{Moment, Scan, ScanItem, ScanStepResult};
 use packmaster_core::storage::DiskFile;
 use packmaster_core::types::Oid;
 
@@ -157,7 +157,7 @@ fn check_at(
             }
             _ => {}
         });
-        if !matches!(step, Ok(Progress::More)) {
+        if !matches!(step, Ok(ScanStepResult::More)) {
             break;
         }
     }
@@ -167,7 +167,7 @@ fn check_at(
 #[cfg(test)]
 mod tests {
     use packmaster_core::shelf::testing::{get, put, record};
-    use packmaster_core::shelf::{Kind, Shelf, TxMeta, build};
+    use packmaster_core::shelf::{Shelf, TransactionKind, TxMeta, build};
     use packmaster_core::storage::Disk;
     use packmaster_core::storage::mem::MemDisk;
     use packmaster_core::types::{CommitId, Epoch, Seq};
@@ -184,7 +184,7 @@ mod tests {
         let mut bytes = get(&disk, "empty");
         for (seq, &(time_us, oid)) in (1..).map(Seq).zip(commits) {
             let meta = TxMeta {
-                kind: Kind::Commit,
+                kind: TransactionKind::Commit,
                 epoch: Epoch(1),
                 seq,
                 time_us,

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 use stateright::{Model, Property};
 
-use super::{Checked, Protocol};
+use super::{ProtocolModel, TraceableModel};
 
 const NODES: usize = 3;
 
@@ -54,7 +54,7 @@ pub struct Scope {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Point {
+pub enum CoveragePoint {
     ReplacedAfterKill,
     MovedOffMaster,
     TwoUploadAtOnce,
@@ -64,8 +64,8 @@ pub enum Point {
     Yielded,
 }
 
-impl From<Point> for u32 {
-    fn from(point: Point) -> u32 {
+impl From<CoveragePoint> for u32 {
+    fn from(point: CoveragePoint) -> u32 {
         point as u32
     }
 }
@@ -139,7 +139,7 @@ struct Node {
 
 /// How fit a node is to be the archiver, from the worst to the best.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Fitness {
+enum ArchiverCandidateRank {
     Silent,
     Failed,
     Master,
@@ -193,15 +193,15 @@ impl World {
         pairs.all(|(end, next)| *end >= self.cut(next.generation))
     }
 
-    fn fitness(&self, id: usize) -> Fitness {
+    fn fitness(&self, id: usize) -> ArchiverCandidateRank {
         if self.nodes[id].is_down {
-            Fitness::Silent
+            ArchiverCandidateRank::Silent
         } else if self.nodes[id].has_failed {
-            Fitness::Failed
+            ArchiverCandidateRank::Failed
         } else if id == self.master {
-            Fitness::Master
+            ArchiverCandidateRank::Master
         } else {
-            Fitness::Fit
+            ArchiverCandidateRank::Fit
         }
     }
 
@@ -229,7 +229,7 @@ impl World {
     }
 }
 
-pub type Archiver = Protocol<Scope, Rule, Point>;
+pub type Archiver = ProtocolModel<Scope, Rule, CoveragePoint>;
 
 impl Archiver {
     /// The steps that a cluster without faults takes for its archive.
@@ -239,7 +239,7 @@ impl Archiver {
         }
         let present = w.fitness(w.archiver);
         let best = (0..NODES).map(|id| w.fitness(id)).max();
-        let may_replace = present > Fitness::Silent || self.on(Rule::SilentReplaced);
+        let may_replace = present > ArchiverCandidateRank::Silent || self.on(Rule::SilentReplaced);
         for (id, node) in w.nodes.iter().enumerate() {
             if may_replace && w.fitness(id) > present && Some(w.fitness(id)) == best {
                 out.push(Step::Name(id));
@@ -282,7 +282,7 @@ impl Archiver {
         }
         if id != w.archiver {
             out.push(Step::Learn(id));
-            if w.fitness(id) == Fitness::Fit && w.suspicions < self.scope.suspicions {
+            if w.fitness(id) == ArchiverCandidateRank::Fit && w.suspicions < self.scope.suspicions {
                 out.push(Step::Suspect(id));
             }
         }
@@ -308,9 +308,9 @@ impl Archiver {
             Step::Restart { node, fetches } => w.restart(node, fetches),
             Step::Name(id) => {
                 match w.fitness(w.archiver) {
-                    Fitness::Silent => self.saw(Point::ReplacedAfterKill),
-                    Fitness::Master => self.saw(Point::MovedOffMaster),
-                    Fitness::Failed | Fitness::Fit => {}
+                    ArchiverCandidateRank::Silent => self.saw(CoveragePoint::ReplacedAfterKill),
+                    ArchiverCandidateRank::Master => self.saw(CoveragePoint::MovedOffMaster),
+                    ArchiverCandidateRank::Failed | ArchiverCandidateRank::Fit => {}
                 }
                 w.name(id);
             }
@@ -349,13 +349,13 @@ impl Archiver {
         let number = newest.number + u8::from(generation != newest.generation);
         let yields = self.scope.fetches > 0 && self.on(Rule::LackingNodeYields);
         w.nodes[id].upload = if generation < newest.generation && self.on(Rule::OlderRefused) {
-            self.saw(Point::OlderFileRefused);
+            self.saw(CoveragePoint::OlderFileRefused);
             Upload::Idle
         } else if generation == newest.generation && end <= archived {
             w.reported = w.reported.max(generation);
             Upload::Idle
         } else if yields && w.cut(generation) > archived {
-            self.saw(Point::Yielded);
+            self.saw(CoveragePoint::Yielded);
             w.nodes[id].has_failed = true;
             Upload::Idle
         } else {
@@ -366,7 +366,7 @@ impl Archiver {
     fn put(&self, w: &mut World, id: usize) {
         let Upload::Planned { files, folder, end } = w.nodes[id].upload else { return };
         if w.nodes.iter().filter(|node| matches!(node.upload, Upload::Planned { .. })).count() > 1 {
-            self.saw(Point::TwoUploadAtOnce);
+            self.saw(CoveragePoint::TwoUploadAtOnce);
         }
         let (before, archived) = w.newest();
         let stored = w.archive.entry(folder).or_default();
@@ -375,7 +375,7 @@ impl Archiver {
         w.has_gone_back |= (after.generation, reached) < (before.generation, archived);
         w.nodes[id].has_uploaded = !self.on(Rule::ArchiveDecides);
         w.nodes[id].upload = if folder.generation < files.generation {
-            self.saw(Point::OlderFileUploaded);
+            self.saw(CoveragePoint::OlderFileUploaded);
             Upload::Listed(files)
         } else {
             w.reported = w.reported.max(files.generation);
@@ -388,7 +388,7 @@ impl Archiver {
             self.on(Rule::KeptForArchive) && (id == w.archiver || self.on(Rule::AllNodesKeep));
         let kept = if keeps { w.nodes[id].older & (u8::MAX << w.reported) } else { 0 };
         if std::mem::replace(&mut w.nodes[id].older, kept) != kept {
-            self.saw(Point::OlderFileRemoved);
+            self.saw(CoveragePoint::OlderFileRemoved);
         }
     }
 
@@ -442,7 +442,7 @@ impl Model for Archiver {
     }
 }
 
-impl Checked for Archiver {
+impl TraceableModel for Archiver {
     fn trace(&self, world: &World, step: Option<&Step>) -> String {
         let step = step.map_or(String::new(), |step| format!("{step:?}"));
         format!("{step:<40} in {world:?}")

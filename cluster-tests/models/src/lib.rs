@@ -45,7 +45,7 @@ fn is_majority(nodes: u8, voters: u8) -> bool {
 
 /// A model: how far its search goes, which of its rules are off, and which points of interest the search has reached.
 #[derive(Clone)]
-pub struct Protocol<Scope, Rule, Point = ()> {
+pub struct ProtocolModel<Scope, Rule, Point = ()> {
     scope: Scope,
     off: Vec<Rule>,
     /// A bit for each point. Clones share it.
@@ -53,9 +53,9 @@ pub struct Protocol<Scope, Rule, Point = ()> {
     point: PhantomData<Point>,
 }
 
-impl<Scope, Rule: PartialEq, Point> Protocol<Scope, Rule, Point> {
+impl<Scope, Rule: PartialEq, Point> ProtocolModel<Scope, Rule, Point> {
     pub fn new(scope: Scope) -> Self {
-        Protocol { scope, off: Vec::new(), seen: Arc::default(), point: PhantomData }
+        ProtocolModel { scope, off: Vec::new(), seen: Arc::default(), point: PhantomData }
     }
 
     pub fn without(mut self, rule: Rule) -> Self {
@@ -68,7 +68,7 @@ impl<Scope, Rule: PartialEq, Point> Protocol<Scope, Rule, Point> {
     }
 }
 
-impl<Scope, Rule, Point: Copy + Debug + Into<u32>> Protocol<Scope, Rule, Point> {
+impl<Scope, Rule, Point: Copy + Debug + Into<u32>> ProtocolModel<Scope, Rule, Point> {
     fn saw(&self, point: Point) {
         // Writing the shared atomic in every state would slow down the other search thread.
         if !self.has_seen(point) {
@@ -89,7 +89,7 @@ impl<Scope, Rule, Point: Copy + Debug + Into<u32>> Protocol<Scope, Rule, Point> 
 }
 
 /// Names the rules that are off.
-impl<Scope, Rule: Debug, Point> Display for Protocol<Scope, Rule, Point> {
+impl<Scope, Rule: Debug, Point> Display for ProtocolModel<Scope, Rule, Point> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let off: Vec<String> = self.off.iter().map(|rule| format!("{rule:?}")).collect();
         f.pad(&if off.is_empty() { "all rules".into() } else { off.join(" ") })
@@ -97,13 +97,13 @@ impl<Scope, Rule: Debug, Point> Display for Protocol<Scope, Rule, Point> {
 }
 
 /// A model that can describe its states and steps in a counterexample.
-pub trait Checked: Model + Display {
+pub trait TraceableModel: Model + Display {
     /// One line of a counterexample.
     fn trace(&self, state: &Self::State, step: Option<&Self::Action>) -> String;
 }
 
 /// The statistics of a search, printed as a row of the table.
-pub struct Searched {
+pub struct SearchStats {
     pub states: usize,
     pub depth: usize,
     pub seconds: f64,
@@ -120,22 +120,22 @@ pub fn one_at_a_time() -> MutexGuard<'static, ()> {
     guard
 }
 
-fn print_row(model: &str, rule: &str, searched: &Searched, by: &str) {
-    let Searched { states, depth, seconds } = searched;
+fn print_row(model: &str, rule: &str, searched: &SearchStats, by: &str) {
+    let SearchStats { states, depth, seconds } = searched;
     println!("{model:<22} {rule:<22} {states:>10} {depth:>6} {seconds:>8.2}  {by}");
 }
 
 /// Searches all states, and panics unless every invariant holds and every `sometimes` property is reached.
 pub fn hold<M>(name: &str, model: M) -> M
 where
-    M: Checked + Clone + Send + Sync + 'static,
+    M: TraceableModel + Clone + Send + Sync + 'static,
     M::State: Clone + Debug + std::hash::Hash + PartialEq + Send + Sync,
     M::Action: Clone + Debug + PartialEq + Send + Sync,
 {
     let begun = Instant::now();
     let search = model.clone().checker().threads(THREADS).finish_when(HasDiscoveries::AnyFailures);
     let search = search.spawn_bfs().join();
-    let searched = Searched {
+    let searched = SearchStats {
         states: search.unique_state_count(),
         depth: search.max_depth(),
         seconds: begun.elapsed().as_secs_f64(),
@@ -156,14 +156,14 @@ where
 /// Searches for a counterexample to `property`, and must find it.
 pub fn fall<M>(name: &str, model: M, property: &'static str)
 where
-    M: Checked + Clone + Send + Sync + 'static,
+    M: TraceableModel + Clone + Send + Sync + 'static,
     M::State: Clone + Debug + std::hash::Hash + PartialEq + Send + Sync,
     M::Action: Clone + Debug + PartialEq + Send + Sync,
 {
     let begun = Instant::now();
     let wanted = HasDiscoveries::AnyOf(BTreeSet::from([property]));
     let search = model.clone().checker().threads(THREADS).finish_when(wanted).spawn_bfs().join();
-    let searched = Searched {
+    let searched = SearchStats {
         states: search.unique_state_count(),
         depth: search.max_depth(),
         seconds: begun.elapsed().as_secs_f64(),
@@ -184,7 +184,7 @@ where
     }
 }
 
-fn story<M: Checked>(
+fn story<M: TraceableModel>(
     model: &M,
     property: &str,
     path: stateright::Path<M::State, M::Action>,

@@ -11,7 +11,7 @@
 
 use stateright::{Model, Property};
 
-use super::{Checked, Protocol};
+use super::{ProtocolModel, TraceableModel};
 
 const NODES: usize = 3;
 /// The node of the client's session. It may become master.
@@ -55,7 +55,7 @@ pub struct Scope {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Point {
+pub enum CoveragePoint {
     CommitAfterCutGivenUp,
     LateNodeElected,
     CrashBeforeFlip,
@@ -63,8 +63,8 @@ pub enum Point {
     SessionClosed,
 }
 
-impl From<Point> for u32 {
-    fn from(point: Point) -> u32 {
+impl From<CoveragePoint> for u32 {
+    fn from(point: CoveragePoint) -> u32 {
         point as u32
     }
 }
@@ -96,7 +96,7 @@ pub enum Step {
 
 /// A property that a step has broken, and that no state shows.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-enum Broken {
+enum ViolatedProperty {
     NumbersNeverGoBack,
     OneStatePerNumber,
     SyncSeesRestore,
@@ -142,7 +142,7 @@ impl File {
 
 /// The state of a node's base of the new generation.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-enum Base {
+enum BaseBuildState {
     Missing,
     Written,
     Durable,
@@ -153,7 +153,7 @@ enum Base {
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct Node {
     file: File,
-    base: Base,
+    base: BaseBuildState,
     /// The node has built the base after the election of the new generation.
     is_late: bool,
 }
@@ -201,7 +201,7 @@ pub struct World {
     session: Option<Session>,
     last_value: u8,
     crashes: u8,
-    broken: Option<Broken>,
+    broken: Option<ViolatedProperty>,
 }
 
 impl World {
@@ -224,7 +224,7 @@ impl World {
     }
 }
 
-pub type Restore = Protocol<Scope, Rule, Point>;
+pub type Restore = ProtocolModel<Scope, Rule, CoveragePoint>;
 
 impl Restore {
     /// Performs the step. Returns `None` if it is not possible.
@@ -236,12 +236,12 @@ impl Restore {
             }
             Step::Build(id) => {
                 let is_wanted = w.phase == Phase::Sealed || w.is_elected();
-                (is_wanted && w.nodes[id].base == Base::Missing).then_some(())?;
-                (w.nodes[id].base, w.nodes[id].is_late) = (Base::Written, w.is_elected());
+                (is_wanted && w.nodes[id].base == BaseBuildState::Missing).then_some(())?;
+                (w.nodes[id].base, w.nodes[id].is_late) = (BaseBuildState::Written, w.is_elected());
             }
             Step::SyncBase(id) => {
-                (w.nodes[id].base == Base::Written).then_some(())?;
-                w.nodes[id].base = Base::Durable;
+                (w.nodes[id].base == BaseBuildState::Written).then_some(())?;
+                w.nodes[id].base = BaseBuildState::Durable;
             }
             Step::Flip(id) => self.flip(w, id)?,
             Step::Elect { absent, switches } => self.elect(w, absent, switches)?,
@@ -269,15 +269,15 @@ impl Restore {
         let voters = || (0..NODES).filter(|id| *id != absent);
         let winner = voters().max_by_key(|id| w.nodes[*id].file.position())?;
         if switches {
-            let are_ready = voters().all(|id| w.nodes[id].base == Base::Durable);
+            let are_ready = voters().all(|id| w.nodes[id].base == BaseBuildState::Durable);
             (w.phase == Phase::Sealed && are_ready).then_some(())?;
             w.phase = Phase::Elected { given_up: w.last_value, opened: None };
         } else if w.phase == Phase::Sealed && self.on(Rule::OtherElectionsCancel) {
             w.phase = Phase::Cancelled;
-            w.nodes.iter_mut().for_each(|node| node.base = Base::Missing);
+            w.nodes.iter_mut().for_each(|node| node.base = BaseBuildState::Missing);
         }
         if w.nodes[winner].is_late && w.nodes[winner].file.seq() > w.cut {
-            self.saw(Point::LateNodeElected);
+            self.saw(CoveragePoint::LateNodeElected);
         }
         w.epoch += 1;
         w.master = Some(Master { node: winner, start: None });
@@ -287,8 +287,8 @@ impl Restore {
     fn flip(&self, w: &mut World, id: usize) -> Option<()> {
         let Node { file, base, is_late } = &w.nodes[id];
         let is_due = w.is_elected() || !self.on(Rule::FlipAfterElection);
-        let has_base =
-            *base == Base::Durable || (*base == Base::Written && !self.on(Rule::FlipAfterSync));
+        let has_base = *base == BaseBuildState::Durable
+            || (*base == BaseBuildState::Written && !self.on(Rule::FlipAfterSync));
         (!file.is_restored && is_due && has_base).then_some(())?;
 
         let emptied = |tx: &Transaction| Transaction { value: None, ..*tx };
@@ -307,7 +307,7 @@ impl Restore {
         {
             session.has_jumped = self.on(Rule::SessionsTold);
             if self.scope.reuses_oids && self.on(Rule::ReusedOidsClose) {
-                self.saw(Point::SessionClosed);
+                self.saw(CoveragePoint::SessionClosed);
                 w.session = None;
             }
         }
@@ -321,16 +321,16 @@ impl Restore {
         let before = std::mem::replace(&mut w.committed, file.clone());
         let epoch_at = |file: &File, nth: usize| file.transactions.get(nth).map(|tx| tx.epoch);
         if (0..before.seq()).any(|nth| epoch_at(&before, nth) != epoch_at(&file, nth)) {
-            w.broken = Some(Broken::NumbersNeverGoBack);
+            w.broken = Some(ViolatedProperty::NumbersNeverGoBack);
         } else if file.is_restored && !before.is_restored {
             // Readers use the new file's states only from the first transaction of an epoch later than the cut's.
             let is_readable = |seq: &usize| file.transactions[seq - 1].epoch > w.cut_epoch;
             let mut readable = (1..=before.seq()).filter(is_readable);
             if readable.any(|seq| file.value_at(seq) != before.value_at(seq)) {
-                w.broken = Some(Broken::OneStatePerNumber);
+                w.broken = Some(ViolatedProperty::OneStatePerNumber);
             }
             if before.has_changed_after(w.cut) {
-                self.saw(Point::CommitAfterCutGivenUp);
+                self.saw(CoveragePoint::CommitAfterCutGivenUp);
             }
         }
         w.nodes[id].file = file;
@@ -348,9 +348,9 @@ impl Restore {
         let cached = valid.map_or(committed.value(), |old| old.cached);
         let began_restored = w.session.map_or(file.is_restored, |old| old.began_restored);
         if self.scope.reuses_oids && began_restored != file.is_restored {
-            w.broken = Some(Broken::OidNamesOneObject);
+            w.broken = Some(ViolatedProperty::OidNamesOneObject);
         } else if cached != committed.value() {
-            w.broken = Some(Broken::SyncSeesRestore);
+            w.broken = Some(ViolatedProperty::SyncSeesRestore);
         }
         w.session =
             Some(Session { base: committed.seq(), cached, has_jumped: false, began_restored });
@@ -365,12 +365,12 @@ impl Restore {
         if let Phase::Elected { opened, .. } = w.phase {
             let restored = opened.or(master.start.filter(|_| self.on(Rule::OwnStartUntilOpened)));
             if restored.is_some_and(|seq| session.base < seq) && self.on(Rule::OldBaseConflicts) {
-                self.saw(Point::OldBaseRefused);
+                self.saw(CoveragePoint::OldBaseRefused);
                 return None;
             }
         }
         if session.cached != file.value() {
-            w.broken = Some(Broken::NoCommitOnOldRead);
+            w.broken = Some(ViolatedProperty::NoCommitOnOldRead);
         }
         w.write(master);
         Some(())
@@ -381,11 +381,12 @@ impl Restore {
         w.master.take_if(|master| master.node == id);
         w.session.take_if(|_| id == CLIENT_NODE);
         if w.is_elected() && !w.nodes[id].file.is_restored {
-            self.saw(Point::CrashBeforeFlip);
+            self.saw(CoveragePoint::CrashBeforeFlip);
         }
         let node = &mut w.nodes[id];
-        if node.base == Base::Written {
-            node.base = if node.file.is_restored { Base::Torn } else { Base::Missing };
+        if node.base == BaseBuildState::Written {
+            node.base =
+                if node.file.is_restored { BaseBuildState::Torn } else { BaseBuildState::Missing };
         }
     }
 }
@@ -399,10 +400,12 @@ fn given_up_stays_gone(w: &World) -> bool {
 /// Every node has a complete file, and no node has the restored file if the restore was cancelled.
 fn is_old_or_new(w: &World) -> bool {
     let is_cancelled = w.phase == Phase::Cancelled;
-    w.nodes.iter().all(|node| node.base != Base::Torn && !(is_cancelled && node.file.is_restored))
+    w.nodes
+        .iter()
+        .all(|node| node.base != BaseBuildState::Torn && !(is_cancelled && node.file.is_restored))
 }
 
-fn held(w: &World, what: Broken) -> bool {
+fn held(w: &World, what: ViolatedProperty) -> bool {
     w.broken != Some(what)
 }
 
@@ -413,7 +416,7 @@ impl Model for Restore {
     fn init_states(&self) -> Vec<World> {
         let transactions = vec![Transaction { epoch: 1, value: Some(1) }];
         let file = File { is_restored: false, transactions };
-        let node = Node { file: file.clone(), base: Base::Missing, is_late: false };
+        let node = Node { file: file.clone(), base: BaseBuildState::Missing, is_late: false };
         vec![World {
             epoch: 1,
             master: Some(Master { node: 0, start: Some(1) }),
@@ -458,11 +461,19 @@ impl Model for Restore {
         vec![
             Property::always("OldOrNew", |_, w| is_old_or_new(w)),
             Property::always("GivenUpStaysGone", |_, w| given_up_stays_gone(w)),
-            Property::always("NumbersNeverGoBack", |_, w| held(w, Broken::NumbersNeverGoBack)),
-            Property::always("OneStatePerNumber", |_, w| held(w, Broken::OneStatePerNumber)),
-            Property::always("SyncSeesRestore", |_, w| held(w, Broken::SyncSeesRestore)),
-            Property::always("NoCommitOnOldRead", |_, w| held(w, Broken::NoCommitOnOldRead)),
-            Property::always("OidNamesOneObject", |_, w| held(w, Broken::OidNamesOneObject)),
+            Property::always("NumbersNeverGoBack", |_, w| {
+                held(w, ViolatedProperty::NumbersNeverGoBack)
+            }),
+            Property::always("OneStatePerNumber", |_, w| {
+                held(w, ViolatedProperty::OneStatePerNumber)
+            }),
+            Property::always("SyncSeesRestore", |_, w| held(w, ViolatedProperty::SyncSeesRestore)),
+            Property::always("NoCommitOnOldRead", |_, w| {
+                held(w, ViolatedProperty::NoCommitOnOldRead)
+            }),
+            Property::always("OidNamesOneObject", |_, w| {
+                held(w, ViolatedProperty::OidNamesOneObject)
+            }),
             Property::sometimes("a cancelled restore", |_, w: &World| w.phase == Phase::Cancelled),
             Property::sometimes("the client reads the earlier state", |_, w: &World| {
                 w.session.is_some_and(|session| session.cached == EARLIER)
@@ -474,7 +485,7 @@ impl Model for Restore {
     }
 }
 
-impl Checked for Restore {
+impl TraceableModel for Restore {
     fn trace(&self, world: &World, step: Option<&Step>) -> String {
         let step = step.map_or(String::new(), |step| format!("{step:?}"));
         format!("{step:<40} in {world:?}")

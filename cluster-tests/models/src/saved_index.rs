@@ -8,7 +8,7 @@
 
 use stateright::{Model, Property};
 
-use super::{Checked, Protocol};
+use super::{ProtocolModel, TraceableModel};
 
 const NODES: usize = 3;
 
@@ -35,15 +35,15 @@ pub struct Scope {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Point {
+pub enum CoveragePoint {
     ElectedWithUnseenDamage,
     Repaired,
     RestoredTogether,
     IndexRefused,
 }
 
-impl From<Point> for u32 {
-    fn from(point: Point) -> u32 {
+impl From<CoveragePoint> for u32 {
+    fn from(point: CoveragePoint) -> u32 {
         point as u32
     }
 }
@@ -105,7 +105,7 @@ pub struct State {
     has_sent_damage: bool,
 }
 
-pub type SavedIndex = Protocol<Scope, Rule, Point>;
+pub type SavedIndex = ProtocolModel<Scope, Rule, CoveragePoint>;
 
 impl SavedIndex {
     fn healing(&self, state: &State, steps: &mut Vec<Step>) {
@@ -146,7 +146,7 @@ impl SavedIndex {
             return;
         }
         if node.indexed > 0 {
-            self.saw(Point::IndexRefused);
+            self.saw(CoveragePoint::IndexRefused);
         }
         let sound = if node.is_foreign { 0 } else { node.damaged.trailing_zeros() as u8 };
         let (len, bound) = (node.len.min(sound), node.bound.max(node.len));
@@ -219,7 +219,7 @@ impl Model for SavedIndex {
             Step::Commit => state.committed += 1,
             Step::Elect { winner, .. } => {
                 if nodes[winner].damaged != 0 {
-                    self.saw(Point::ElectedWithUnseenDamage);
+                    self.saw(CoveragePoint::ElectedWithUnseenDamage);
                 }
                 state.master = Some(winner);
             }
@@ -252,7 +252,7 @@ impl Model for SavedIndex {
                 (node.is_owed, node.says_verified) = (node.damaged != 0, node.damaged == 0);
             }
             Step::Repair { node, block } => {
-                self.saw(Point::Repaired);
+                self.saw(CoveragePoint::Repaired);
                 nodes[node].damaged &= !(1 << block);
                 nodes[node].known &= !(1 << block);
             }
@@ -261,7 +261,7 @@ impl Model for SavedIndex {
                 stop(&mut state, at);
             }
             Step::Restore(at) => {
-                self.saw(Point::RestoredTogether);
+                self.saw(CoveragePoint::RestoredTogether);
                 nodes[at].len += 1;
             }
         }
@@ -288,7 +288,7 @@ impl Model for SavedIndex {
     }
 }
 
-impl Checked for SavedIndex {
+impl TraceableModel for SavedIndex {
     fn trace(&self, state: &State, step: Option<&Step>) -> String {
         format!("{state:?} {step:?}")
     }

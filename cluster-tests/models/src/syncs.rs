@@ -8,7 +8,7 @@
 
 use stateright::{Model, Property};
 
-use super::{Checked, Protocol};
+use super::{ProtocolModel, TraceableModel};
 use crate::is_majority;
 
 const NODES: usize = 4;
@@ -24,7 +24,7 @@ pub enum Rule {
     /// A node confirms only the epoch that it has promised last.
     SameEpoch,
     /// A node whose promise is uncertain for this reason confirms nothing.
-    Excluded(Doubt),
+    Excluded(StalePromiseReason),
     /// Learners and witnesses do not count.
     OnlyVoters,
     /// The confirming voters are a majority.
@@ -35,7 +35,7 @@ pub enum Rule {
 
 /// Why the promise on a node's disk may be older than a promise that the node has given.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum Doubt {
+pub enum StalePromiseReason {
     Unproved,
     Quarantined,
     Accused,
@@ -43,7 +43,12 @@ pub enum Doubt {
     Replaced,
 }
 
-const DOUBTS: [Doubt; 4] = [Doubt::Unproved, Doubt::Quarantined, Doubt::Accused, Doubt::Replaced];
+const DOUBTS: [StalePromiseReason; 4] = [
+    StalePromiseReason::Unproved,
+    StalePromiseReason::Quarantined,
+    StalePromiseReason::Accused,
+    StalePromiseReason::Replaced,
+];
 
 #[derive(Clone, Copy, Debug)]
 pub struct Scope {
@@ -55,14 +60,14 @@ pub struct Scope {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Point {
+pub enum CoveragePoint {
     AnsweredByNewMaster,
     AnsweredByReplacedMaster,
     NewVoterCounted,
 }
 
-impl From<Point> for u32 {
-    fn from(point: Point) -> u32 {
+impl From<CoveragePoint> for u32 {
+    fn from(point: CoveragePoint) -> u32 {
         point as u32
     }
 }
@@ -73,7 +78,7 @@ pub enum Step {
     Elect { node: usize, voters: u8 },
     Open,
     Commit { epoch: u8 },
-    Reset(usize, Doubt),
+    Reset(usize, StalePromiseReason),
     Begin { epoch: u8 },
     Answer(usize),
     Feed,
@@ -104,7 +109,7 @@ struct Round {
 pub struct State {
     /// By node: the promised epoch. Epochs count from 0.
     promised: [u8; NODES],
-    doubts: [Option<Doubt>; NODES],
+    doubts: [Option<StalePromiseReason>; NODES],
     masters: [Option<Master>; EPOCHS],
     /// The newest epoch that has a master.
     elected: u8,
@@ -131,7 +136,7 @@ impl State {
     }
 }
 
-pub type Syncs = Protocol<Scope, Rule, Point>;
+pub type Syncs = ProtocolModel<Scope, Rule, CoveragePoint>;
 
 impl Syncs {
     fn elections(&self, state: &State, steps: &mut Vec<Step>) {
@@ -173,13 +178,13 @@ impl Syncs {
         state.has_stale_read |= state.feed < floor;
         state.is_asking = false;
         if epoch > 0 {
-            self.saw(Point::AnsweredByNewMaster);
+            self.saw(CoveragePoint::AnsweredByNewMaster);
         }
         if epoch < state.elected {
-            self.saw(Point::AnsweredByReplacedMaster);
+            self.saw(CoveragePoint::AnsweredByReplacedMaster);
         }
         if position.is_some_and(|master| confirmed_by & master.voters & 1 << 3 != 0) {
-            self.saw(Point::NewVoterCounted);
+            self.saw(CoveragePoint::NewVoterCounted);
         }
         if self.on(Rule::FreshAnswers) {
             state.round = Round::default();
@@ -265,7 +270,7 @@ impl Model for Syncs {
     }
 }
 
-impl Checked for Syncs {
+impl TraceableModel for Syncs {
     fn trace(&self, state: &State, step: Option<&Step>) -> String {
         format!("{state:?} {step:?}")
     }

@@ -46,7 +46,7 @@ const TWO_LOST: data_voters::Scope = data_voters::Scope {
 
 #[test]
 fn any_voters_may_follow_the_settled_ones() {
-    use data_voters::Point::*;
+    use data_voters::CoveragePoint::*;
     let _guard = one_at_a_time();
     hold("voters", DataVoters::new(ONE_CHANGE)).reached(&[
         AllReplaced,
@@ -67,7 +67,7 @@ fn any_voters_may_follow_the_settled_ones() {
 
 #[test]
 fn lost_disks_take_nothing_acknowledged_with_them() {
-    use data_voters::Point::*;
+    use data_voters::CoveragePoint::*;
     let _guard = one_at_a_time();
     hold("data lost", DataVoters::new(data_voters::Scope { nodes: 3, ..DATA_LOST })).reached(&[
         BoundCounted,
@@ -169,7 +169,7 @@ const REJOINS_OF_FIVE: raft_rejoin::Scope =
 
 #[test]
 fn a_voter_rejoins_after_a_loss() {
-    use raft_rejoin::Point::*;
+    use raft_rejoin::CoveragePoint::*;
     let _guard = one_at_a_time();
     hold(
         "three nodes",
@@ -182,13 +182,13 @@ fn a_voter_rejoins_after_a_loss() {
 fn a_replaced_disk_that_still_runs_does_no_harm() {
     let _guard = one_at_a_time();
     hold("old and new disk", RaftRejoin::new(raft_rejoin::Scope { terms: 2, ..REPLACED }))
-        .reached(&[raft_rejoin::Point::OldDiskHeard]);
+        .reached(&[raft_rejoin::CoveragePoint::OldDiskHeard]);
 }
 
 #[test]
 #[ignore = "the long run"]
 fn long_run_voters_rejoin_after_two_losses() {
-    use raft_rejoin::Point::*;
+    use raft_rejoin::CoveragePoint::*;
     let _guard = one_at_a_time();
     let marked = raft_rejoin::Scope { losses: 2, entries: 2, marks: true, ..REJOINS };
     hold("two losses, marked", RaftRejoin::new(marked)).reached(&[LostAgain]);
@@ -259,7 +259,7 @@ fn every_state_has_a_way_out() {
 #[test]
 #[ignore = "the long run"]
 fn long_run_any_voters_may_follow_the_settled_ones() {
-    use data_voters::Point::*;
+    use data_voters::CoveragePoint::*;
     let _guard = one_at_a_time();
     hold("voters", DataVoters::new(VOTERS)).reached(&[AllReplaced, UnopenedIgnored, ElectedAlone]);
     hold("two and a witness", DataVoters::new(WITNESS)).reached(&[Shrunk, Grown, UnopenedIgnored]);
@@ -269,7 +269,7 @@ fn long_run_any_voters_may_follow_the_settled_ones() {
 #[test]
 #[ignore = "the long run"]
 fn long_run_lost_disks_take_nothing_acknowledged_with_them() {
-    use data_voters::Point::*;
+    use data_voters::CoveragePoint::*;
     let _guard = one_at_a_time();
     hold("data lost", DataVoters::new(DATA_LOST)).reached(&[BoundCounted, FloorMissing, Recovered]);
     hold("Raft log lost", DataVoters::new(MEMORY_LOST)).reached(&[RetiredReplaced]);
@@ -292,7 +292,7 @@ fn long_run_raft_voters_change_one_by_one() {
 #[test]
 #[ignore = "the long run"]
 fn long_run_a_voter_rejoins_after_a_loss() {
-    use raft_rejoin::Point::*;
+    use raft_rejoin::CoveragePoint::*;
     let _guard = one_at_a_time();
     let marked = raft_rejoin::Scope { marks: true, ..REJOINS };
     hold("three nodes", RaftRejoin::new(marked)).reached(&[
@@ -322,7 +322,7 @@ fn larger_scopes_of_voters() {
 #[test]
 #[ignore = "two minutes of processor time, 700 MB"]
 fn a_voter_rejoins_in_larger_scopes() {
-    use raft_rejoin::Point::*;
+    use raft_rejoin::CoveragePoint::*;
     let _guard = one_at_a_time();
     hold("from no leader", RaftRejoin::new(raft_rejoin::Scope { led: false, ..REJOINS }))
         .reached(&[LateSnapshot]);

@@ -28,7 +28,7 @@ const SOUND_PACK: switch::Scope = switch::Scope { crashes: 0, broken_disks: 0, .
 
 #[test]
 fn elections_keep_every_acknowledged_commit() {
-    use election::Point::*;
+    use election::CoveragePoint::*;
     let _guard = one_at_a_time();
     hold("election", Election::new(election::Scope { writes: 1, ..MUTANT })).reached(&[
         MasterFenced,
@@ -140,7 +140,7 @@ fn nodes_that_lost_data_take_no_part_until_recovered() {
     use election::Rule::*;
     let _guard = one_at_a_time();
     hold("damaged tail", Election::new(election::Scope { epochs: 2, ..DAMAGE }))
-        .reached(&[election::Point::Recovered]);
+        .reached(&[election::CoveragePoint::Recovered]);
     let damage = || Election::new(election::Scope { writes: 2, ..DAMAGE });
     fall("damaged tail", damage().without(RecoveringNotCounted), "LeaderCompleteness");
     fall("damaged tail", damage().without(RecoveredWhole), "LeaderCompleteness");
@@ -168,7 +168,7 @@ fn the_known_end_of_a_lost_file_counts_in_elections() {
     use election::Rule::*;
     let _guard = one_at_a_time();
     hold("bounds", Election::new(election::Scope { epochs: 2, damages: 1, ..BOUNDS }))
-        .reached(&[election::Point::BoundCounted, election::Point::FloorMissing]);
+        .reached(&[election::CoveragePoint::BoundCounted, election::CoveragePoint::FloorMissing]);
     let one = || Election::new(election::Scope { writes: 2, damages: 1, ..BOUNDS });
     fall("bounds", one().without(RecoveringNotCounted), "LeaderCompleteness");
     fall("bounds", one().without(BoundIsEnd), "BoundHonest");
@@ -176,7 +176,7 @@ fn the_known_end_of_a_lost_file_counts_in_elections() {
     fall("bounds", one().without(RecoveredWhole), "LeaderCompleteness");
     let lives = election::Scope { crashes: 1, damages: 1, lives: true, ..BOUNDS };
     hold("elected lives", Election::new(election::Scope { epochs: 2, crashes: 0, ..lives }))
-        .reached(&[election::Point::ElectedAlone]);
+        .reached(&[election::CoveragePoint::ElectedAlone]);
     fall("elected lives", Election::new(lives).without(BootCounts), "LeaderCompleteness");
 }
 
@@ -189,7 +189,7 @@ fn voters_change_by_one_node_at_a_time() {
     use election::Rule::*;
     let _guard = one_at_a_time();
     hold("voters", Election::new(election::Scope { epochs: 2, changes: 1, ..VOTERS }))
-        .reached(&[election::Point::VotersChanged]);
+        .reached(&[election::CoveragePoint::VotersChanged]);
     fall("voters", Election::new(VOTERS).without(DifferByOne), "LeaderCompleteness");
     fall("voters", Election::new(VOTERS).without(OpenedBeforeChange), "QuorumsOverlap");
     fall("voters", Election::new(VOTERS).without(NewVotersCommit), "AckedIsDurable");
@@ -199,7 +199,7 @@ fn voters_change_by_one_node_at_a_time() {
 
 #[test]
 fn a_switch_to_a_new_generation_loses_nothing() {
-    use switch::Point::*;
+    use switch::CoveragePoint::*;
     let _guard = one_at_a_time();
     hold("switch", Switch::new(switch::Scope { epochs: 2, packs: 1, ..SOUND_PACK })).reached(&[
         Switched,
@@ -260,7 +260,7 @@ const TWO_PACKS: packs::Scope =
 
 #[test]
 fn late_commands_about_packs_do_no_harm() {
-    use packs::Point::*;
+    use packs::CoveragePoint::*;
     let _guard = one_at_a_time();
     hold("packs", Packs::new(LOG)).reached(&[
         CancelledAndStartedAgain,
@@ -305,7 +305,7 @@ const REUSED_OIDS: restore::Scope =
 
 #[test]
 fn a_restore_leaves_the_old_state_or_the_new_one() {
-    use restore::Point::*;
+    use restore::CoveragePoint::*;
     let _guard = one_at_a_time();
     hold("restore", Restore::new(SMALL_RESTORE)).reached(&[
         CommitAfterCutGivenUp,
@@ -347,7 +347,7 @@ const SUSPICION: archiver::Scope = archiver::Scope { elections: 0, kills: 0, ..A
 
 #[test]
 fn the_archiver_leaves_no_gap_and_no_fork() {
-    use archiver::Point::*;
+    use archiver::CoveragePoint::*;
     let _guard = one_at_a_time();
     let kill = archiver::Scope { elections: 0, suspicions: 0, ..ARCHIVER };
     hold("archiver, kill", Archiver::new(kill)).reached(&[
@@ -390,7 +390,8 @@ fn an_archiver_without_the_older_files_leaves_a_gap_unless_it_yields() {
     let scope = archiver::Scope { elections: 0, suspicions: 0, fetches: 1, ..ARCHIVER };
     let without = Archiver::new(scope).without(archiver::Rule::LackingNodeYields);
     fall("archiver, fetched base", without, "ArchiveHasNoGap");
-    hold("archiver, fetched base", Archiver::new(scope)).reached(&[archiver::Point::Yielded]);
+    hold("archiver, fetched base", Archiver::new(scope))
+        .reached(&[archiver::CoveragePoint::Yielded]);
 }
 
 // ---- large scopes, for the long run ----
@@ -398,7 +399,7 @@ fn an_archiver_without_the_older_files_leaves_a_gap_unless_it_yields() {
 #[test]
 #[ignore = "the long run"]
 fn long_run_elections_keep_every_acknowledged_commit() {
-    use election::Point::*;
+    use election::CoveragePoint::*;
     let _guard = one_at_a_time();
     hold("election", Election::new(WHOLE)).reached(&[
         MasterFenced,
@@ -416,7 +417,7 @@ fn long_run_elections_keep_every_acknowledged_commit() {
 #[test]
 #[ignore = "the long run"]
 fn long_run_elections_survive_lost_data() {
-    use election::Point::*;
+    use election::CoveragePoint::*;
     let _guard = one_at_a_time();
     hold("damaged tail", Election::new(DAMAGE)).reached(&[Recovered]);
     hold("empty disk", Election::new(WIPE));
@@ -430,7 +431,7 @@ fn long_run_elections_survive_lost_data() {
 #[test]
 #[ignore = "the long run"]
 fn long_run_voters_change_by_one_node_at_a_time() {
-    use election::Point::*;
+    use election::CoveragePoint::*;
     let _guard = one_at_a_time();
     hold("voters", Election::new(VOTERS)).reached(&[VotersChanged]);
 }
@@ -438,7 +439,7 @@ fn long_run_voters_change_by_one_node_at_a_time() {
 #[test]
 #[ignore = "the long run"]
 fn long_run_a_switch_loses_nothing() {
-    use switch::Point::*;
+    use switch::CoveragePoint::*;
     let _guard = one_at_a_time();
     hold("switch", Switch::new(PACK)).reached(&[
         Switched,
@@ -467,7 +468,7 @@ const REPLACED: saved_index::Scope = saved_index::Scope { damages: 0, replacemen
 
 #[test]
 fn a_start_by_the_index_loses_nothing_and_heals() {
-    use saved_index::Point::*;
+    use saved_index::CoveragePoint::*;
     let _guard = one_at_a_time();
     let points = [ElectedWithUnseenDamage, Repaired, RestoredTogether, IndexRefused];
     hold("index, damaged", SavedIndex::new(DAMAGED)).reached(&points);
@@ -494,7 +495,7 @@ const SYNCS: syncs::Scope = syncs::Scope { epochs: 2, syncs: 2, resets: 1, chang
 
 #[test]
 fn a_sync_sees_every_acknowledged_commit() {
-    use syncs::Point::*;
+    use syncs::CoveragePoint::*;
     let _guard = one_at_a_time();
     hold("syncs", Syncs::new(SYNCS)).reached(&[AnsweredByNewMaster, AnsweredByReplacedMaster]);
     let members = syncs::Scope { epochs: 3, syncs: 1, resets: 0, changes_voters: true };
@@ -503,8 +504,8 @@ fn a_sync_sees_every_acknowledged_commit() {
 
 #[test]
 fn each_rule_of_a_sync_is_needed() {
-    use syncs::Doubt::*;
     use syncs::Rule::*;
+    use syncs::StalePromiseReason::*;
     let _guard = one_at_a_time();
     let rules = [FreshAnswers, MasterOpen, SameEpoch, OnlyVoters, Majority, FeedAwaited];
     for rule in rules.into_iter().chain([Unproved, Quarantined, Accused, Replaced].map(Excluded)) {

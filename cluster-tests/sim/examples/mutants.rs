@@ -17,7 +17,7 @@ fn main() -> ExitCode {
     use std::time::Duration;
 
     use packmaster_core::mutants::Mutant;
-    use packmaster_sim::mutants::pins::Pin;
+    use packmaster_sim::mutants::pins::MutantKillingSeed;
     use packmaster_sim::mutants::{for_each, hunt, pins};
 
     let mut arguments = std::env::args().skip(1);
@@ -51,7 +51,10 @@ fn main() -> ExitCode {
         }
         // After each one, so that an interrupted run loses nothing.
         let mut pins = pins();
-        pins.insert(mutant.name().to_owned(), Pin { seed: kill.seed, property: kill.property });
+        pins.insert(
+            mutant.name().to_owned(),
+            MutantKillingSeed { seed: kill.seed, property: kill.property },
+        );
         pins::write(&pins).expect("write the pins");
         verdict.found.is_empty()
     });

@@ -9,13 +9,13 @@ use super::client_log::{ClientLog, Outcome, SentCommit, SessionInfo, Tag};
 use super::ledger::{MAGIC, tag_text};
 use super::parse::{Object, be32, be64, object};
 use super::rng::Rng;
-use crate::history::{Session, Time, What};
+use crate::history::{Session, SessionEventKind, Time};
 
 mod computed;
 mod plans;
 
 use computed::NO_STATE;
-use plans::{Need, Plan};
+use plans::{Plan, PlanPrerequisite};
 
 pub const COUNTERS: usize = 5;
 const NEW_AT_ONCE: u8 = 16;
@@ -337,7 +337,7 @@ impl Client {
             }
             Wait::Sync => {
                 let invalid = self.told(answer).into_iter().collect();
-                book.note(session, self.asked, What::Synced { invalid });
+                book.note(session, self.asked, SessionEventKind::Synced { invalid });
             }
             Wait::CommitStart => self.commit_started(answer, session, book),
             Wait::CommitEnd => self.commit_ended(answer[0], session, book)?,
@@ -390,19 +390,19 @@ impl Client {
                         tag_text(&tag)
                     ));
                 }
-                book.note(session, self.asked, What::Loaded { oid, tag: Some(tag) });
+                book.note(session, self.asked, SessionEventKind::Loaded { oid, tag: Some(tag) });
                 self.cache.insert(oid, (tag, object));
                 self.missing = 0;
             }
             b'I' => {
                 book.invalid_loads += 1;
-                book.note(session, self.asked, What::Invalid { oid });
+                book.note(session, self.asked, SessionEventKind::Invalid { oid });
                 self.give_up();
             }
             b'K' if oid == 0 => self.begin_root(),
             b'K' => {
                 book.missing_loads += 1;
-                book.note(session, self.asked, What::Missing { oid });
+                book.note(session, self.asked, SessionEventKind::Missing { oid });
                 self.missing += 1;
                 if self.missing > 20 {
                     return Err(format!(
@@ -430,7 +430,7 @@ impl Client {
     fn commit_started(&mut self, answer: &[u8], session: usize, book: &mut ClientLog) {
         let changed = self.told(answer);
         let invalid = changed.iter().copied().collect();
-        book.note(session, self.asked, What::Begun { invalid });
+        book.note(session, self.asked, SessionEventKind::Begun { invalid });
         let touched = |oid: &u64| {
             self.reads.contains_key(oid) || self.writes.iter().any(|(own, _)| own == oid)
         };
@@ -564,7 +564,7 @@ impl Client {
         }
         let next = self.go_on(rng);
         if let Some(((oid, tag), connection)) = self.computed.take().zip(self.connection.as_ref()) {
-            book.note(connection.session, self.asked, What::Computed { oid, tag });
+            book.note(connection.session, self.asked, SessionEventKind::Computed { oid, tag });
         }
         next
     }
@@ -630,16 +630,16 @@ impl Client {
                 let filler = filler + std::mem::take(&mut self.large_commit) / self.writes.len();
                 self.commit(filler)
             }
-            Err(Need::Oids) => {
+            Err(PlanPrerequisite::Oids) => {
                 self.writes.clear();
                 self.ask_for_oids(NEW_AT_ONCE)
             }
-            Err(Need::Load(oid)) => {
+            Err(PlanPrerequisite::Load(oid)) => {
                 self.writes.clear();
                 self.wait = Wait::Load(oid);
                 Next::Say([&b"L"[..], &oid.to_be_bytes()].concat())
             }
-            Err(Need::Bulk(oids)) => {
+            Err(PlanPrerequisite::Bulk(oids)) => {
                 self.writes.clear();
                 self.wait = Wait::Bulk;
                 self.bulk = oids.clone();

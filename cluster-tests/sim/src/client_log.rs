@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::parse::{Hash, Object};
-use crate::history::{self, Event, LocalReads, Session, Time, What};
+use crate::history::{self, Event, LocalReads, Session, SessionEventKind, Time};
 
 pub type Tag = [u8; 16];
 
@@ -49,7 +49,7 @@ impl SentCommit {
             _ => (history::Outcome::Unknown, history::NEVER),
         };
         let (reads, writes) = (self.reads.clone(), self.writes.clone());
-        let what = What::Commit(history::Commit { tag, reads, writes, outcome });
+        let what = SessionEventKind::Commit(history::Commit { tag, reads, writes, outcome });
         Event { asked: self.asked, answered, what }
     }
 }
@@ -136,7 +136,7 @@ impl ClientLog {
             lost += 1;
         }
         for event in self.sessions.iter_mut().flat_map(|session| &mut session.events) {
-            if let What::Commit(commit) = &event.what {
+            if let SessionEventKind::Commit(commit) = &event.what {
                 *event = self.sent[&commit.tag].event(commit.tag);
             }
         }
@@ -155,7 +155,7 @@ impl ClientLog {
         self.homes.iter().map(|home| home.tip)
     }
 
-    pub(super) fn note(&mut self, session: usize, asked: Time, what: What) {
+    pub(super) fn note(&mut self, session: usize, asked: Time, what: SessionEventKind) {
         let event = Event { asked, answered: self.clock(), what };
         self.sessions[session].events.push(event);
     }

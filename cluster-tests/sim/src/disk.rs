@@ -27,8 +27,8 @@ pub mod watched;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-pub use damage::{Image, LostFile, Part};
-pub use memory::Memory;
+pub use damage::{DamageTarget, Image, LostFile};
+pub use memory::MemoryCorruptionDisk;
 use packmaster_core::storage::{Disk, DiskError, DiskFile};
 use trouble::DiskFaults;
 pub use trouble::{Error, FreeSpace};
@@ -81,7 +81,7 @@ impl Inode {
 
 /// What a power failure keeps of a file's unsynced writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Loss {
+pub enum UnsyncedWriteLoss {
     /// The first ones, in order. The last one that is kept may be torn.
     Ordered,
     /// Any subset, each perhaps torn into sectors.
@@ -103,7 +103,7 @@ pub struct DiskState {
     names_cached: bool,
     troubles: DiskFaults,
     /// The newest synced writes, of which one may turn out to be misdirected.
-    synced: VecDeque<damage::Synced>,
+    synced: VecDeque<damage::SyncedWrite>,
     /// Number of reads that returned bits which had flipped under a running process.
     rotten_reads: u64,
     /// Redirects this process's handles from one inode to another, after it has re-created a file (`lead_to`).

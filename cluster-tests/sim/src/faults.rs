@@ -5,7 +5,7 @@
 //! node.
 
 use super::Options;
-use super::disk::{Error, LostFile, Part};
+use super::disk::{DamageTarget, Error, LostFile};
 use super::rng::Rng;
 
 /// The index of each kind of fault in `WEIGHTS`, for `Options::favour`.
@@ -152,13 +152,13 @@ pub enum Fault {
     /// The power fails, and a bit of the synced data flips before the restart.
     Rot {
         node: usize,
-        part: Part,
+        part: DamageTarget,
         down_us: u64,
     },
     /// Bits of the synced data flip under a running process.
     LiveRot {
         node: usize,
-        part: Part,
+        part: DamageTarget,
         bits: u32,
     },
     /// The power fails, and a synced write turns out to have gone to another place.
@@ -229,12 +229,16 @@ impl Fault {
             Fault::DiskFull { .. } => "disk: full",
             Fault::ClockJump { us, .. } if *us < 0 => "clock went backwards",
             Fault::ClockJump { .. } => "clock went forwards",
-            Fault::Rot { part: Part::Data, .. } => "disk: bit flip in the file",
-            Fault::Rot { part: Part::Other, .. } => "disk: bit flip in another generation's file",
-            Fault::Rot { part: Part::RaftLog, .. } => "disk: bit flip in the Raft log",
-            Fault::Rot { part: Part::Promise, .. } => "disk: bit flip in the promise",
-            Fault::Rot { part: Part::Table, .. } => "disk: bit flip in a table of blocks",
-            Fault::LiveRot { part: Part::Data, .. } => "disk: bits flip in a running node's file",
+            Fault::Rot { part: DamageTarget::Data, .. } => "disk: bit flip in the file",
+            Fault::Rot { part: DamageTarget::Other, .. } => {
+                "disk: bit flip in another generation's file"
+            }
+            Fault::Rot { part: DamageTarget::RaftLog, .. } => "disk: bit flip in the Raft log",
+            Fault::Rot { part: DamageTarget::Promise, .. } => "disk: bit flip in the promise",
+            Fault::Rot { part: DamageTarget::Table, .. } => "disk: bit flip in a table of blocks",
+            Fault::LiveRot { part: DamageTarget::Data, .. } => {
+                "disk: bits flip in a running node's file"
+            }
             Fault::LiveRot { .. } => "disk: bits flip in a running node's other file",
             Fault::AstrayWrite { .. } => "disk: misdirected write",
             Fault::Lose { what: LostFile::RaftLog, .. } => "disk: Raft log lost",
@@ -420,8 +424,13 @@ impl Schedule {
                 let Some(node) = unlucky else { return (wait, None) };
                 match which {
                     18 => {
-                        let parts =
-                            [Part::Data, Part::Other, Part::RaftLog, Part::Promise, Part::Table];
+                        let parts = [
+                            DamageTarget::Data,
+                            DamageTarget::Other,
+                            DamageTarget::RaftLog,
+                            DamageTarget::Promise,
+                            DamageTarget::Table,
+                        ];
                         let part = parts[rng.index(parts.len())];
                         Fault::Rot { node, part, down_us }
                     }
@@ -452,7 +461,7 @@ impl Schedule {
     /// Flips bits in data files only, since a node reads its other files only at its start.
     pub fn live_rot(&self, rng: &mut Rng) -> Option<Fault> {
         let node = *self.unlucky.get(rng.index(self.unlucky.len()))?;
-        let part = if rng.chance(750) { Part::Data } else { Part::Other };
+        let part = if rng.chance(750) { DamageTarget::Data } else { DamageTarget::Other };
         Some(Fault::LiveRot { node, part, bits: rng.between(1, 9) as u32 })
     }
 }

@@ -14,7 +14,7 @@ use prost::Message as _;
 use super::rng::Rng;
 
 /// A number in the encoded message.
-struct Number {
+struct EncodedNumberField {
     start: usize,
     end: usize,
     value: u64,
@@ -97,7 +97,7 @@ fn collect(
     (mut at, end): (usize, usize),
     around: &[(usize, usize)],
     path: &[u64],
-    found: &mut Vec<Number>,
+    found: &mut Vec<EncodedNumberField>,
 ) -> Option<()> {
     while at < end {
         let tag = varint(bytes, &mut at)?;
@@ -106,7 +106,13 @@ fn collect(
             0 => {
                 let start = at;
                 let value = varint(bytes, &mut at)?;
-                found.push(Number { start, end: at, value, around: around.to_vec(), path });
+                found.push(EncodedNumberField {
+                    start,
+                    end: at,
+                    value,
+                    around: around.to_vec(),
+                    path,
+                });
             }
             1 => at += 8,
             5 => at += 4,

@@ -24,7 +24,7 @@ pub enum Kind {
 
 /// A transaction with a chain record.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Link {
+pub struct ParsedChainedTransaction {
     /// Offsets of its length field and of its end, in bytes.
     pub start: usize,
     pub end: usize,
@@ -52,19 +52,19 @@ pub struct ValidFile {
     /// The newest record of each object.
     pub objects: BTreeMap<u64, Vec<u8>>,
     /// The last seal, and what follows it.
-    pub links: Vec<Link>,
+    pub links: Vec<ParsedChainedTransaction>,
     /// The chained transactions before that seal.
-    pub earlier: Vec<Link>,
+    pub earlier: Vec<ParsedChainedTransaction>,
     /// Offset of the last transaction after a seal that has no chain, as stock Durus appends them.
     pub unchained: Option<usize>,
 }
 
 impl ValidFile {
-    pub fn seal(&self) -> &Link {
+    pub fn seal(&self) -> &ParsedChainedTransaction {
         &self.links[0]
     }
 
-    pub fn tip(&self) -> &Link {
+    pub fn tip(&self) -> &ParsedChainedTransaction {
         self.links.last().expect("a valid file has a seal")
     }
 
@@ -233,7 +233,7 @@ fn transaction(whole: &mut ValidFile, bytes: &[u8], start: usize, body: &[u8]) -
     Ok(())
 }
 
-fn follows(whole: &ValidFile, link: &Link) -> CheckResult<()> {
+fn follows(whole: &ValidFile, link: &ParsedChainedTransaction) -> CheckResult<()> {
     let last = whole.tip();
     if let Kind::Seal { generation, previous_chain, .. } = link.kind {
         let next = whole.generation().saturating_add(1) == generation;
@@ -245,8 +245,8 @@ fn follows(whole: &ValidFile, link: &Link) -> CheckResult<()> {
     must(link.epoch >= last.epoch && link.time_us >= last.time_us, "epoch or time goes back")
 }
 
-/// Parses a chain record. Fills in only the fields of the `Link` that the record contains.
-fn chain_record(record: &[u8]) -> CheckResult<Link> {
+/// Parses a chain record. Fills in only the fields of the `ParsedChainedTransaction` that the record contains.
+fn chain_record(record: &[u8]) -> CheckResult<ParsedChainedTransaction> {
     let mut fields = Fields { bytes: record, at: 0 };
     must(fields.number("inner oid")? == RESERVED, "another oid in a chain record")?;
     let len = u32::from_be_bytes(fields.array("length of data")?);
@@ -268,7 +268,7 @@ fn chain_record(record: &[u8]) -> CheckResult<Link> {
     };
     let chain = fields.array("chain")?;
     must(fields.is_over(), "extra bytes in a chain record")?;
-    Ok(Link {
+    Ok(ParsedChainedTransaction {
         start: 0,
         end: 0,
         kind,

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::client_log::ClientLog;
 use super::ledger::{Ledger, tag_of, tag_text};
 use super::parse::{Hash, Kind, Tx, be64};
-use crate::history::{self, History, Mark, Session, Step, Tag, What};
+use crate::history::{self, History, ObjectVersionStamp, Session, SessionEventKind, Step, Tag};
 
 #[derive(Default, Debug)]
 pub struct RunStats {
@@ -129,7 +129,7 @@ fn sessions(book: &ClientLog) -> Vec<Session> {
         .iter()
         .flat_map(|session| &session.events)
         .filter_map(|event| match &event.what {
-            What::Commit(commit) => Some(commit.tag),
+            SessionEventKind::Commit(commit) => Some(commit.tag),
             _ => None,
         })
         .collect();
@@ -139,6 +139,6 @@ fn sessions(book: &ClientLog) -> Vec<Session> {
     sessions
 }
 
-fn mark(data: &[u8]) -> Option<Mark> {
-    Some(Mark { tag: tag_of(data)?, count: be64(data, 24).unwrap_or(0) })
+fn mark(data: &[u8]) -> Option<ObjectVersionStamp> {
+    Some(ObjectVersionStamp { tag: tag_of(data)?, count: be64(data, 24).unwrap_or(0) })
 }

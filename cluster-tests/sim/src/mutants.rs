@@ -17,20 +17,20 @@ use packmaster_core::mutants;
 use packmaster_core::mutants::Mutant;
 
 use crate::faults::weight;
-use crate::physics::{Physics, mb};
+use crate::physics::{ThroughputLimits, mb};
 use crate::world::script;
 use crate::world::script::{
     APPEND_AT_CUT, CUT_ID, LATE_ACK, LATE_CUT, LATE_SEAL, LOST_ELSEWHERE, SHOWN_ALONE, STOPPED,
     Script,
 };
-use crate::{Hindrance, Options, crash, run};
+use crate::{Options, StallScenario, crash, run};
 
-fn with_speed(physics: Physics) -> Options {
+fn with_speed(physics: ThroughputLimits) -> Options {
     Options { faults_ms: 2000, physics: Some(physics), ..Options::default() }
 }
 
 /// A mutant (a protocol rule that is broken on purpose), and the circumstances in which that rule matters.
-pub struct Hunt {
+pub struct MutantTestSetup {
     pub mutant: Mutant,
     pub options: Options,
     /// A script that replaces random faults, if these do not reach the schedule that the rule is for.
@@ -39,9 +39,9 @@ pub struct Hunt {
     pub operation: Option<&'static str>,
 }
 
-impl Hunt {
+impl MutantTestSetup {
     /// Chooses options under which the rule matters often: for example more packs, or more data to cut back.
-    pub fn new(mutant: Mutant) -> Hunt {
+    pub fn new(mutant: Mutant) -> MutantTestSetup {
         use Mutant as M;
         let usual = Options::default();
         let options = match mutant {
@@ -292,24 +292,31 @@ impl Hunt {
             M::ElectionsCostNothing => Options::with_questions(),
             M::CutOffStaysReady => Options::with_cuts(),
             M::QuietLaneIgnored | M::LinksNotProbed | M::CutOffElectedAgain => {
-                Options::with_hindrance(Hindrance::Master)
+                Options::with_hindrance(StallScenario::Master)
             }
-            M::DeafPeerIgnored => Options::with_hindrance(Hindrance::IdleMaster),
-            M::StalledStaysInStep => Options::with_hindrance(Hindrance::Slave),
-            M::StallElectsInVain => Options::with_hindrance(Hindrance::Everybody),
-            M::LocalMasterReplaced => Options::with_hindrance(Hindrance::LocalMaster),
-            M::SlowLineIsStalled => Options::with_hindrance(Hindrance::SlowLine),
-            M::PackWithoutPatience => Options::with_hindrance(Hindrance::Pauses),
+            M::DeafPeerIgnored => Options::with_hindrance(StallScenario::IdleMaster),
+            M::StalledStaysInStep => Options::with_hindrance(StallScenario::Slave),
+            M::StallElectsInVain => Options::with_hindrance(StallScenario::Everybody),
+            M::LocalMasterReplaced => Options::with_hindrance(StallScenario::LocalMaster),
+            M::SlowLineIsStalled => Options::with_hindrance(StallScenario::SlowLine),
+            M::PackWithoutPatience => Options::with_hindrance(StallScenario::Pauses),
             // These need machines with limited speeds. The situations for these rules occur at the end of a run.
-            M::ToldWhatItNeverHad | M::ToldAllAtOnce => {
-                Options { faults: false, last_pack_permille: 1000, ..with_speed(Physics::FAST) }
-            }
-            M::DiskStuckByClock => {
-                Options { faults: false, ..with_speed(Physics { disk: mb(20), ..Physics::FAST }) }
-            }
+            M::ToldWhatItNeverHad | M::ToldAllAtOnce => Options {
+                faults: false,
+                last_pack_permille: 1000,
+                ..with_speed(ThroughputLimits::FAST)
+            },
+            M::DiskStuckByClock => Options {
+                faults: false,
+                ..with_speed(ThroughputLimits { disk: mb(20), ..ThroughputLimits::FAST })
+            },
             M::AnswersPileUp => Options {
                 clients: 8,
-                ..with_speed(Physics { slow_reader: mb(10), large_permille: 500, ..Physics::FAST })
+                ..with_speed(ThroughputLimits {
+                    slow_reader: mb(10),
+                    large_permille: 500,
+                    ..ThroughputLimits::FAST
+                })
             },
             M::UnknownSaidAsDone => Options { wait_max_ms: 300, ..usual },
             _ => usual,
@@ -357,7 +364,7 @@ impl Hunt {
             M::NoteOutlivesCut => Some("cut back below what was noted, then append"),
             _ => None,
         };
-        Hunt { mutant, options, script, operation }
+        MutantTestSetup { mutant, options, script, operation }
     }
 
     /// Runs one seed. Returns the violation, if any.
@@ -423,7 +430,7 @@ pub fn for_each<T: Send>(mutants: &[Mutant], work: impl Fn(Mutant) -> T + Sync) 
 
 /// Tries these seeds until one kills the mutant, or the time is over.
 pub fn hunt(mutant: Mutant, seeds: impl IntoIterator<Item = u64>, time: Duration) -> Verdict {
-    let (hunt, began) = (Hunt::new(mutant), Instant::now());
+    let (hunt, began) = (MutantTestSetup::new(mutant), Instant::now());
     let mut verdict =
         Verdict { mutant, seeds: 0, seconds: 0.0, reached: 0, kill: None, found: Vec::new() };
     for seed in seeds {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::client_log::ClientLog;
 use super::ledger::{Ledger, tag_of, tag_text};
 use super::parse::{Hash, Tx};
-use crate::history::What;
+use crate::history::SessionEventKind;
 
 /// The seq at which each existing object was created.
 type CreationSeqs = BTreeMap<u64, u64>;
@@ -59,7 +59,7 @@ fn check_holders_are_gone(book: &ClientLog, oid: u64, life: std::ops::Range<u64>
     for session in &book.sessions {
         let commits = || {
             session.events.iter().filter_map(|event| {
-                if let What::Commit(commit) = &event.what { Some(commit) } else { None }
+                if let SessionEventKind::Commit(commit) = &event.what { Some(commit) } else { None }
             })
         };
         let has_held = commits()

@@ -1,7 +1,7 @@
 //! The options of a simulated run.
 
 use super::faults::weight;
-use super::physics::{Physics, mb};
+use super::physics::{ThroughputLimits, mb};
 use super::rng::Rng;
 
 /// In this many of 1,000 seeds, links, disks and processors have limited speeds.
@@ -9,7 +9,7 @@ const PHYSICS_PERMILLE: u64 = 50;
 
 /// What keeps data from flowing at the end of a run (`world/progress.rs`).
 #[derive(Clone, Copy, Debug)]
-pub enum Hindrance {
+pub enum StallScenario {
     /// An obstacle between the master and all others.
     Master,
     /// Like `Master`, but without clients, and for one master after the other.
@@ -54,7 +54,7 @@ pub struct Options {
     pub judges_progress: bool,
     /// The faults include obstacles, which stop data and let heartbeats pass.
     pub obstacles: bool,
-    pub hindrance: Option<Hindrance>,
+    pub hindrance: Option<StallScenario>,
     /// Proxies prefetch objects, and receive long records in pieces.
     pub fetches_ahead: bool,
     /// A load balancer queries the nodes during a pack, and while some are cut off.
@@ -122,7 +122,7 @@ pub struct Options {
     /// At the end, all nodes restart, and heartbeats of the old processes arrive late.
     pub late_beats: bool,
     /// The speeds of links, disks and processors. `None`: all are unlimited, so the size of data costs no time.
-    pub physics: Option<Physics>,
+    pub physics: Option<ThroughputLimits>,
 }
 
 impl Default for Options {
@@ -267,7 +267,7 @@ impl Options {
     }
 
     /// No faults except this hindrance at the end.
-    pub fn with_hindrance(hindrance: Hindrance) -> Options {
+    pub fn with_hindrance(hindrance: StallScenario) -> Options {
         Options {
             judges_progress: true,
             hindrance: Some(hindrance),
@@ -302,7 +302,8 @@ impl Options {
 
     /// A proxy and slow lines, and no faults except that slow clients contend with fast ones at the end.
     pub fn with_starving() -> Options {
-        let physics = Some(Physics { line: mb(50), large_permille: 0, ..Physics::FAST });
+        let physics =
+            Some(ThroughputLimits { line: mb(50), large_permille: 0, ..ThroughputLimits::FAST });
         let calm =
             Options { faults: false, faults_ms: 500, last_pack_permille: 0, ..Options::default() };
         Options { starving: true, proxies: 1, physics, ..calm }
@@ -424,7 +425,7 @@ impl Options {
         // A node whose Raft log is damaged in both copies, so that it must give up, is the rarest situation.
         let favour = if rng.chance(60) { vec![(weight::ROT, 100)] } else { Vec::new() };
         // Drawn after the others, so that it does not change the random numbers that they get.
-        let physics = rng.chance(PHYSICS_PERMILLE).then(|| Physics::new(&mut rng));
+        let physics = rng.chance(PHYSICS_PERMILLE).then(|| ThroughputLimits::new(&mut rng));
         // Without pulses, nodes behave as they do with a configured `silence_ms`.
         let (clients, pulses) = (clients as usize, rng.chance(400));
         Options { nodes, clients, faults_ms, favour, physics, pulses, ..Options::default() }

@@ -38,7 +38,7 @@ const READ_US: u64 = 5;
 
 /// Rates in bytes per second, in the scale of the simulation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Physics {
+pub struct ThroughputLimits {
     /// Each lane between two nodes.
     pub line: u64,
     /// A client's connection, in each direction.
@@ -55,9 +55,9 @@ pub const fn mb(mb_per_s: u64) -> u64 {
     mb_per_s * 1_000_000 / SCALE
 }
 
-impl Physics {
+impl ThroughputLimits {
     /// Everything is fast except some clients.
-    pub const FAST: Physics = Physics {
+    pub const FAST: ThroughputLimits = ThroughputLimits {
         line: mb(125),
         client: mb(125),
         slow_reader: mb(10),
@@ -65,14 +65,14 @@ impl Physics {
         large_permille: 15,
     };
 
-    pub fn new(rng: &mut Rng) -> Physics {
+    pub fn new(rng: &mut Rng) -> ThroughputLimits {
         let mut of = |rates_mb: &[u64]| mb(rates_mb[rng.index(rates_mb.len())]);
-        Physics {
+        ThroughputLimits {
             line: of(&[12, 125, 125, 1250]),
             client: of(&[125, 1250]),
             slow_reader: of(&[4, 10]),
             disk: of(&[20, 200, 1000]),
-            ..Physics::FAST
+            ..ThroughputLimits::FAST
         }
     }
 
@@ -99,9 +99,11 @@ pub fn us(bytes: u64, bytes_per_s: u64) -> u64 {
 
 /// The new arrival time of a message once the bandwidth limit is lifted. At `narrow` bytes per second it would have
 /// arrived at `at`.
-pub fn when_wide(physics: Option<Physics>, now: u64, at: u64, narrow: u64) -> u64 {
+pub fn when_wide(physics: Option<ThroughputLimits>, now: u64, at: u64, narrow: u64) -> u64 {
     match physics {
-        Some(Physics { line, .. }) => now + at.saturating_sub(now) * narrow.min(line) / line,
+        Some(ThroughputLimits { line, .. }) => {
+            now + at.saturating_sub(now) * narrow.min(line) / line
+        }
         None => now,
     }
 }

@@ -104,7 +104,7 @@ impl Trace {
 
     /// A logger that writes to this trace.
     pub fn logger(&self) -> Logger {
-        Logger::root(Lines(self.clone()).fuse(), o!())
+        Logger::root(TraceLogDrain(self.clone()).fuse(), o!())
     }
 }
 
@@ -116,19 +116,19 @@ impl Inner {
     }
 }
 
-struct Lines(Trace);
+struct TraceLogDrain(Trace);
 
 #[derive(Default)]
-struct Pairs(String);
+struct LogKeyValueWriter(String);
 
-impl Serializer for Pairs {
+impl Serializer for LogKeyValueWriter {
     fn emit_arguments(&mut self, key: slog::Key, value: &fmt::Arguments<'_>) -> slog::Result {
         // slog passes the newest pairs first, so the node's own pair is the last.
         write!(self.0, " {key}={value}").map_err(slog::Error::from)
     }
 }
 
-impl Drain for Lines {
+impl Drain for TraceLogDrain {
     type Ok = ();
     type Err = slog::Never;
 
@@ -142,7 +142,7 @@ impl Drain for Lines {
             return Ok(());
         }
         let message = record.msg().to_string();
-        let mut pairs = Pairs::default();
+        let mut pairs = LogKeyValueWriter::default();
         // Formatting into a string cannot fail.
         let _ = record.kv().serialize(record, &mut pairs);
         let _ = values.serialize(record, &mut pairs);

@@ -54,7 +54,7 @@ use self::host::{Clocks, Host, Link, Process};
 use super::admin_requests::AdminRequests;
 use super::client::Client;
 use super::client_log::{ClientLog, Tag};
-use super::disk::{FreeSpace, Loss, Medium};
+use super::disk::{FreeSpace, Medium, UnsyncedWriteLoss};
 use super::faults::Schedule;
 use super::ledger::Ledger;
 use super::physics::SCALE;
@@ -94,8 +94,8 @@ pub struct World {
     /// The requests of administrators that are not answered yet, by number.
     open_requests: BTreeMap<u64, requests::OpenRequest>,
     copies: copies::Copies,
-    maintainer: maintenance::Maintainer,
-    restorer: restores::Restorer,
+    maintainer: maintenance::MaintenanceAdminState,
+    restorer: restores::RestoreAndArchiveState,
     promises: recovery::Promises,
     ledger: Ledger,
     book: ClientLog,
@@ -108,7 +108,7 @@ pub struct World {
     narrow: Option<u64>,
     /// The run is in its long period of low bandwidth: see `siege`.
     besieged: bool,
-    loss: Loss,
+    loss: UnsyncedWriteLoss,
     /// No new faults are injected before this time.
     calm_until: u64,
     /// The only node of this run that may build wrong bases.
@@ -120,7 +120,7 @@ pub struct World {
     repaired_at: u64,
     /// The damage is such that the cluster is not required to heal: see `sound`.
     unprovable: bool,
-    soundness: sound::Soundness,
+    soundness: sound::DamageRecoveryCheckState,
     /// Most files were damaged. No further damage is done until all are repaired.
     fragile: bool,
     priorities: Vec<i64>,
@@ -160,7 +160,7 @@ pub struct World {
     faults: Counts,
     sometimes: Counts,
     events: u64,
-    script: Option<script::Run>,
+    script: Option<script::ScriptRunState>,
     /// The last request for a status, and the members that it has shown.
     status_asked: Option<u64>,
     members: Option<BTreeSet<String>>,
@@ -223,9 +223,11 @@ impl World {
         // A hole in unsynced data looks like damage, and has the same consequences. So there are no holes if other
         // disks may be damaged.
         let loss = match rng.chance(500) {
-            _ if !schedule.unlucky.is_empty() || options.damages_sole_voter => Loss::Ordered,
-            true => Loss::Ordered,
-            false => Loss::Any,
+            _ if !schedule.unlucky.is_empty() || options.damages_sole_voter => {
+                UnsyncedWriteLoss::Ordered
+            }
+            true => UnsyncedWriteLoss::Ordered,
+            false => UnsyncedWriteLoss::Any,
         };
         if !schedule.unlucky.is_empty() {
             hosts.iter().for_each(|host| host.medium.lock().fail_in_order());
@@ -344,7 +346,7 @@ impl World {
             self.at(1_000_000, Event::Restorer);
         }
         if self.options.obstacles {
-            self.at(1_500_000, Event::Obstacle(obstacles::ObstacleEvent::Next));
+            self.at(1_500_000, Event::Obstacle(obstacles::PartialLinkFaultEvent::Next));
         }
         if self.options.faults {
             let first = if self.options.differing_files {

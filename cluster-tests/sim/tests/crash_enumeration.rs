@@ -8,8 +8,8 @@ use packmaster_core::storage::synced::SyncedPosition;
 use packmaster_core::storage::{Disk, synced};
 use packmaster_core::types::Generation;
 use packmaster_sim::crash::assertions::{self, ALL, threads};
-use packmaster_sim::crash::cluster::{OTHER_FATES, SCRIPTS, Tried};
-use packmaster_sim::crash::content::{History, LARGE, put_current, start_node};
+use packmaster_sim::crash::cluster::{CrashOutcomeSelection, OTHER_FATES, SCRIPTS};
+use packmaster_sim::crash::content::{DataFileFixture, LARGE, put_current, start_node};
 use packmaster_sim::crash::{cluster, operations};
 use packmaster_sim::disk::Medium;
 use packmaster_sim::disk::crash::CrashOutcome;
@@ -20,7 +20,7 @@ use packmaster_sim::world::script;
 /// after a clean stop nothing.
 #[test]
 fn a_start_rewrites_data_that_is_not_noted_as_synced() {
-    let history = History::of(4, LARGE);
+    let history = DataFileFixture::of(4, LARGE);
     let watched = WatchedDisk::new(Medium::new(0).mount());
     watched.begin(SkippedSyncs::About(Vec::new()));
     let disk: Arc<dyn Disk> = watched.clone();
@@ -115,7 +115,7 @@ fn skipped_syncs_are_noticed() {
     assertions::skipped_syncs_are_noticed(&operations(), NOT_MISSED);
 }
 
-fn clusters(fates: &[CrashOutcome], tried: Tried) {
+fn clusters(fates: &[CrashOutcome], tried: CrashOutcomeSelection) {
     let tallies = cluster::enumerate(fates, tried, threads());
     println!("{:<55} {:>18} {:>6} {:>6} {:>8}", "script", "changes by node", "runs", "moot", "s");
     let mut resumed = 0;
@@ -158,7 +158,7 @@ const USUAL_FATES: [CrashOutcome; 2] = [CrashOutcome::Kill, CrashOutcome::LoseAl
 #[test]
 #[ignore = "the long run"]
 fn long_run_a_cluster_survives_a_crash_before_each_change_of_a_disk() {
-    clusters(&USUAL_FATES, Tried::InTurn);
+    clusters(&USUAL_FATES, CrashOutcomeSelection::InTurn);
 }
 
 /// All outcomes for unsynced data at each change: `cargo test --workspace --test crash_enumeration -- --ignored
@@ -166,6 +166,6 @@ fn long_run_a_cluster_survives_a_crash_before_each_change_of_a_disk() {
 #[test]
 #[ignore = "takes some minutes"]
 fn a_cluster_survives_each_fate_of_unsynced_data() {
-    clusters(&USUAL_FATES, Tried::Each);
-    clusters(&OTHER_FATES, Tried::Each);
+    clusters(&USUAL_FATES, CrashOutcomeSelection::Each);
+    clusters(&OTHER_FATES, CrashOutcomeSelection::Each);
 }

@@ -276,7 +276,9 @@ fn check_files(machine: &Machine, acknowledged: &[Vec<(u64, Vec<u8>)>], given: &
         );
         assert!(link.oids.iter().all(|oid| given.contains(oid)), "an oid was never given out");
     }
-    let objects = |link: format::Link| Vec::from_iter(link.oids.into_iter().zip(link.records));
+    let objects = |link: format::ParsedChainedTransaction| {
+        Vec::from_iter(link.oids.into_iter().zip(link.records))
+    };
     let mut stored: Vec<_> = history.into_values().map(objects).collect();
     for records in acknowledged {
         let found = stored.iter().position(|objects| objects == records);

@@ -4,7 +4,7 @@
 use std::cell::RefCell;
 
 use packmaster::admin::{status, testing};
-use packmaster::enrolment::home::Home;
+use packmaster::enrolment::home::EnrolmentDirectory;
 use packmaster::enrolment::issuer::{Issuer, VALID_S_MAX, found};
 use packmaster::enrolment::token;
 use packmaster::proto::entry::request::Kind;
@@ -27,7 +27,7 @@ thread_local! {
 
 fn inviting() -> Inviting {
     let dir = tempfile::tempdir().expect("create a directory");
-    let home = Home::new(dir.path()).expect("it is a path");
+    let home = EnrolmentDirectory::new(dir.path()).expect("it is a path");
     found(&home, "shop", "n1").expect("make an authority");
     let (issuer, invite) =
         (Issuer::new(home), Invite { valid_s: VALID_S_MAX, ..Invite::default() });

@@ -19,7 +19,7 @@ use packmaster::proto::control::{
 };
 use packmaster::proto::replication as pb;
 use packmaster::proto::replication::client_request::Ask;
-use packmaster::shelf::{self, Kind as TxKind, SealInfo, TxMeta};
+use packmaster::shelf::{self, SealInfo, TransactionKind as TxKind, TxMeta};
 use packmaster::types::{Chain, CommitId, Epoch, Generation, Oid, Seq};
 use packmaster_sim::format::{self, ValidFile};
 use packmaster_sim::parse::Hash;
@@ -269,7 +269,7 @@ impl Node {
             transactions.extend_from_slice(&built.bytes);
         }
         damage(&mut transactions, if odd & 4 != 0 { script.piece() } else { &[] });
-        let tip = |link: &format::Link| pb::Tip {
+        let tip = |link: &format::ParsedChainedTransaction| pb::Tip {
             epoch: link.epoch,
             seq: link.seq,
             offset: link.end as u64,

@@ -10,7 +10,7 @@ use packmaster::config::EXAMPLE;
 use packmaster::node::frame;
 use packmaster::node::hello::OwnIdentity;
 use packmaster::proto::control::Lane;
-use packmaster::shelf::{self, Kind, TxMeta};
+use packmaster::shelf::{self, TransactionKind, TxMeta};
 use packmaster::types::{BootId, Chain, CommitId, Epoch, NodeId, Oid, Seq};
 use prost::Message;
 
@@ -72,12 +72,16 @@ pub fn sample_file() -> Vec<u8> {
     let adopted = shelf::adopt(&disk, "file").expect("adopt a valid file");
     let mut file = read(&disk, "file");
     let mut chain: Chain = adopted.tip.chain;
-    for (seq, kind) in [(1, Kind::EpochStart), (2, Kind::Commit), (3, Kind::Commit)] {
+    for (seq, kind) in [
+        (1, TransactionKind::EpochStart),
+        (2, TransactionKind::Commit),
+        (3, TransactionKind::Commit),
+    ] {
         let commit_id = CommitId([if seq == 1 { 0 } else { seq as u8 }; 16]);
         let (epoch, time_us) = (Epoch(1), 1000 * seq);
         let meta = TxMeta { kind, epoch, seq: Seq(seq), time_us, commit_id };
         let records = match kind {
-            Kind::Commit => vec![(Oid(seq), record(seq, b"new", &[0, 1]).into())],
+            TransactionKind::Commit => vec![(Oid(seq), record(seq, b"new", &[0, 1]).into())],
             _ => Vec::new(),
         };
         let built = shelf::build(&chain, &meta, &records);

@@ -8,8 +8,9 @@
 //! makes a readable file valid, and does not change any other.
 
 use packmaster::shelf::{
-    Kind, MapShape, OffsetMap, Opened, PREAMBLE, SealInfo, Shelf, ShelfError, SlotValueGenerator,
-    TornTail, TxMeta, adopt, build, parse, refs, split_transactions,
+    OffsetMap, OffsetMapLayout, OpenedShelf, PREAMBLE, SealInfo, Shelf, ShelfError,
+    SlotValueGenerator, TornTail, TransactionKind, TxMeta, adopt, build, parse, refs,
+    split_transactions,
 };
 use packmaster::storage::mem::MemDisk;
 use packmaster::tools::shelf::{SuggestedRemedy, examine};
@@ -46,13 +47,13 @@ pub fn check(bytes: &[u8]) {
 fn check_open(bytes: &[u8], judged: &Result<ValidFile, String>) {
     let disk = disk_with(NAME, bytes);
     match (Shelf::open(&disk, NAME), judged) {
-        (Ok(Opened { shelf, torn: None }), Ok(whole)) => check_contents(&disk, &shelf, whole),
-        (Ok(Opened { torn: None, shelf }), Err(why)) => {
+        (Ok(OpenedShelf { shelf, torn: None }), Ok(whole)) => check_contents(&disk, &shelf, whole),
+        (Ok(OpenedShelf { torn: None, shelf }), Err(why)) => {
             panic!("the file was opened up to {}, but is not valid: {why}", shelf.tip())
         }
-        (Ok(Opened { torn: Some(torn), .. }), Ok(_)) => panic!("it is valid, not {torn:?}"),
+        (Ok(OpenedShelf { torn: Some(torn), .. }), Ok(_)) => panic!("it is valid, not {torn:?}"),
         (Err(error), Ok(_)) => panic!("the file is valid, but was refused: {error}"),
-        (Ok(Opened { torn: Some(_), .. }) | Err(_), Err(_)) => {}
+        (Ok(OpenedShelf { torn: Some(_), .. }) | Err(_), Err(_)) => {}
     }
     assert_eq!(read(&disk, NAME), bytes, "opening must not write");
 }
@@ -99,7 +100,7 @@ fn check_contents(disk: &MemDisk, shelf: &Shelf, whole: &ValidFile) {
     }
     // Cut back to its seal, the shelf has the tip that it had then.
     let seal = &whole.links[0];
-    let Opened { mut shelf, .. } = Shelf::open(disk, NAME).expect("open the file again");
+    let OpenedShelf { mut shelf, .. } = Shelf::open(disk, NAME).expect("open the file again");
     shelf.cut_to(Seq(seal.seq)).expect("read the file");
     assert_eq!((shelf.tip().offset, shelf.tip().chain.0), (seal.end as u64, seal.chain));
 }
@@ -109,8 +110,8 @@ fn check_verify(bytes: &[u8], judged: &Result<ValidFile, String>) {
     let opened = Shelf::open(&disk, NAME);
     let said = examine(&disk, NAME);
     let wanted = match &opened {
-        Ok(Opened { torn: None, .. }) => Ok(None),
-        Ok(Opened { torn: Some(_), .. }) => Ok(Some("adopt --cut-torn")),
+        Ok(OpenedShelf { torn: None, .. }) => Ok(None),
+        Ok(OpenedShelf { torn: Some(_), .. }) => Ok(Some("adopt --cut-torn")),
         Err(ShelfError::ForeignTail { .. }) => Ok(Some("adopt")),
         // A torn plain file must be cut first, so any advice is accepted.
         Err(ShelfError::Plain { .. }) => Ok(Some("")),
@@ -135,7 +136,7 @@ fn check_verify(bytes: &[u8], judged: &Result<ValidFile, String>) {
 /// Cuts off what is torn or damaged, as the start of a node does. The rest must open.
 fn check_repair(bytes: &[u8]) {
     let disk = disk_with(NAME, bytes);
-    let Ok((Opened { shelf, torn }, damage)) = Shelf::open_proved(&disk, NAME) else { return };
+    let Ok((OpenedShelf { shelf, torn }, damage)) = Shelf::open_proved(&disk, NAME) else { return };
     let tip = shelf.tip();
     assert!(damage.is_none() || torn.is_some() || tip.offset == bytes.len() as u64, "{damage:?}");
     let Some(torn) = torn else { return };
@@ -144,7 +145,7 @@ fn check_repair(bytes: &[u8]) {
     let at = torn.offset as usize;
     assert_eq!(read(&disk, NAME), bytes[..at]);
     assert_eq!(read(&disk, KEPT), bytes[at..]);
-    let Opened { shelf, torn } = Shelf::open(&disk, NAME).expect("open the rest of the file");
+    let OpenedShelf { shelf, torn } = Shelf::open(&disk, NAME).expect("open the rest of the file");
     assert_eq!((shelf.tip(), torn), (tip, None));
     format::whole(&bytes[..at]).expect("the rest of the file is valid");
 }
@@ -229,7 +230,7 @@ fn base(script: &mut Script<'_>) -> Vec<u8> {
     file.extend(records);
     let start = file.len() as u64;
     let greatest = offsets.last_key_value().map(|(oid, _)| *oid).filter(|oid| oid.0 < 5000);
-    let shape = MapShape::new(start, greatest).expect("the map is small");
+    let shape = OffsetMapLayout::new(start, greatest).expect("the map is small");
     file.extend(shape.head());
     let mut stitch = SlotValueGenerator::new(shape);
     (0..shape.slots)
@@ -281,19 +282,19 @@ impl State {
             self.time_us = self.time_us.saturating_add(5);
         }
         let kind = match script.below(6) {
-            0 if odd => Kind::Seal(SealInfo {
+            0 if odd => TransactionKind::Seal(SealInfo {
                 generation: Generation(self.generation),
                 cut: Seq(self.seq),
                 previous_chain: self.chain,
             }),
             0 | 1 => {
                 self.epoch = self.epoch.saturating_add(u64::from(!odd));
-                Kind::EpochStart
+                TransactionKind::EpochStart
             }
-            _ => Kind::Commit,
+            _ => TransactionKind::Commit,
         };
         let mut records = Vec::new();
-        if kind == Kind::Commit {
+        if kind == TransactionKind::Commit {
             for _ in 0..script.below(4) {
                 let (oid, record) = object(script);
                 if packmaster::shelf::check_record(Oid(oid), &record).is_ok() {
@@ -309,7 +310,7 @@ impl State {
             commit_id: CommitId([self.seq as u8; 16]),
         };
         let before = match kind {
-            Kind::Seal(_) => Chain(sha(&[file])),
+            TransactionKind::Seal(_) => Chain(sha(&[file])),
             _ => self.chain,
         };
         let built = build(&before, &meta, &records);

@@ -9,7 +9,7 @@ use packmaster::shelf;
 use packmaster::storage::mem::MemDisk;
 use packmaster::storage::{CHECK_BLOCK, Disk, DiskFile};
 use packmaster::tools::shelf::{export, import};
-use packmaster_sim::crash::content::{History, LARGE, plain_file, put, read, record};
+use packmaster_sim::crash::content::{DataFileFixture, LARGE, plain_file, put, read, record};
 use packmaster_sim::crash::{Operation, assertions};
 use tempfile::TempDir;
 
@@ -27,7 +27,7 @@ fn skipped_syncs_are_noticed() {
 }
 
 fn operations() -> Vec<Operation> {
-    let history = History::of(8, LARGE);
+    let history = DataFileFixture::of(8, LARGE);
     vec![
         makes("tool: export", exported(history.bytes.clone())),
         makes("tool: import", imported()),

@@ -12,8 +12,8 @@ use bytes::Bytes;
 use cluster_tests::ports::Ports;
 use cluster_tests::stock::Server;
 use packmaster::disk::posix::PosixDisk;
-use packmaster::pack::{Build, FinishedBase, Job, JobOutcome};
-use packmaster::shelf::{self, Kind, Shelf, ShelfError, TxMeta};
+use packmaster::pack::{BuildBaseJob, FinishedBase, Job, JobOutcome};
+use packmaster::shelf::{self, Shelf, ShelfError, TransactionKind, TxMeta};
 use packmaster::types::{CommitId, Epoch, Generation, Oid, Seq};
 use tempfile::TempDir;
 
@@ -93,7 +93,7 @@ fn commit(shelf: &mut Shelf, records: &[(Oid, Bytes)]) {
     let tip = shelf.tip();
     let (epoch, seq) = (Epoch(1), tip.seq.next());
     let meta = TxMeta {
-        kind: Kind::Commit,
+        kind: TransactionKind::Commit,
         epoch,
         seq,
         time_us: 1_700_000_000_000_000,
@@ -196,7 +196,7 @@ fn pack_both(dir: &Path, disk: &PosixDisk) -> (Vec<u8>, Vec<u8>, FinishedBase) {
         shelf::adopt(disk, "f.durus").unwrap();
     }
     let seq = Shelf::open(disk, "f.durus").unwrap().shelf.tip().seq;
-    let build = Build::new("f.durus".into(), Generation(2), seq, seq, "g.durus".into());
+    let build = BuildBaseJob::new("f.durus".into(), Generation(2), seq, seq, "g.durus".into());
     let JobOutcome::Built(built) = Job::Build(build).run(disk).unwrap() else { panic!() };
     let ours = fs::read(dir.join("g.durus")).unwrap();
     assert_eq!(built.base_len, ours.len() as u64);
@@ -337,7 +337,7 @@ fn stock_durus_reads_our_base_with_later_transactions() {
     commit(&mut old, &[(Oid::ROOT, root.clone())]);
     let cut = old.tip();
     commit(&mut old, &[(Oid::ROOT, root)]);
-    let build = Build::new("f.durus".into(), Generation(2), p, cut.seq, "g.durus".into());
+    let build = BuildBaseJob::new("f.durus".into(), Generation(2), p, cut.seq, "g.durus".into());
     Job::Build(build).run(&disk).unwrap();
     let mut new = Shelf::open(&disk, "g.durus").unwrap().shelf;
     for tx in shelf::split_transactions(&old.read_range(cut.offset, u64::MAX).unwrap()) {

@@ -9,7 +9,7 @@ use anyhow::{Result, bail};
 use packmaster_core::admin::model::Status;
 use packmaster_core::admin::shell::quoted;
 use packmaster_server::enrolment::findable;
-use packmaster_server::enrolment::home::Home;
+use packmaster_server::enrolment::home::EnrolmentDirectory;
 
 use super::{Client, units};
 
@@ -19,7 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct RunningNode {
     pub client: Client,
     pub status: Status,
-    pub home: Home,
+    pub home: EnrolmentDirectory,
 }
 
 /// Connects to a Unix socket: a path, or an abstract name after an `@`.
@@ -34,21 +34,21 @@ pub(crate) fn running() -> Vec<RunningNode> {
     let ask = |address: String| {
         let client = Client::new(vec![address], TIMEOUT);
         let status = client.status().ok()?;
-        let home = Home::new(Path::new(status.own()?.data_dir.as_ref()?)).ok()?;
+        let home = EnrolmentDirectory::new(Path::new(status.own()?.data_dir.as_ref()?)).ok()?;
         Some(RunningNode { client, status, home })
     };
     findable::all().into_iter().filter_map(|node| ask(node.address)).collect()
 }
 
-pub(crate) fn running_in(home: &Home) -> Option<RunningNode> {
+pub(crate) fn running_in(home: &EnrolmentDirectory) -> Option<RunningNode> {
     running().into_iter().find(|node| node.home.is_same(home))
 }
 
 /// The node and proxy directories that `fits` accepts. They are looked for in the working directory, or else among the
 /// running processes and systemd units.
-pub(crate) fn homes(fits: impl Fn(&Home) -> bool) -> Vec<Home> {
+pub(crate) fn homes(fits: impl Fn(&EnrolmentDirectory) -> bool) -> Vec<EnrolmentDirectory> {
     let entries = std::fs::read_dir(".").into_iter().flatten().flatten().map(|entry| entry.path());
-    let near = entries.chain([".".into()]).filter_map(|path| Home::new(&path).ok());
+    let near = entries.chain([".".into()]).filter_map(|path| EnrolmentDirectory::new(&path).ok());
     let mut found = Vec::from_iter(near.filter(&fits));
     if found.is_empty() {
         let units = units::installed().into_iter().map(|unit| unit.home);
@@ -64,12 +64,13 @@ pub(crate) fn homes(fits: impl Fn(&Home) -> bool) -> Vec<Home> {
 /// The directory that was `given`, or else the only result of `homes`. Error messages suggest `option` to name one.
 pub(crate) fn home(
     given: Option<&Path>,
-    fits: impl Fn(&Home) -> bool,
+    fits: impl Fn(&EnrolmentDirectory) -> bool,
     option: &str,
-) -> Result<Home> {
-    let is_home = |home: &Home| home.has_note() && home.configuration().exists() && fits(home);
+) -> Result<EnrolmentDirectory> {
+    let is_home =
+        |home: &EnrolmentDirectory| home.has_note() && home.configuration().exists() && fits(home);
     if let Some(directory) = given {
-        let home = Home::new(directory)?;
+        let home = EnrolmentDirectory::new(directory)?;
         if !is_home(&home) {
             bail!(
                 "{} is not a suitable directory from `packmaster serve` or `join`, or this user cannot read it",
@@ -81,7 +82,7 @@ pub(crate) fn home(
     only(&homes(is_home), option)
 }
 
-pub(crate) fn only(found: &[Home], option: &str) -> Result<Home> {
+pub(crate) fn only(found: &[EnrolmentDirectory], option: &str) -> Result<EnrolmentDirectory> {
     match found {
         [home] => Ok(home.clone()),
         [] => bail!(

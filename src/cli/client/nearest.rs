@@ -10,7 +10,7 @@ use anyhow::{Result, bail};
 use bytes::Bytes;
 use packmaster_core::admin::shell::{printable, quoted};
 use packmaster_server::enrolment::findable;
-use packmaster_server::enrolment::home::Home;
+use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::errln;
 use packmaster_server::node::datadir::import_mark::directories_marked_in;
 use packmaster_server::runtime::systemd::StatusKind;
@@ -24,7 +24,7 @@ const HELLO_WITHIN: Duration = Duration::from_secs(1);
 struct LocalNodeCandidate {
     address: String,
     /// The node's directory. `None` if this user cannot see the process.
-    home: Option<Home>,
+    home: Option<EnrolmentDirectory>,
 }
 
 impl LocalNodeCandidate {
@@ -38,7 +38,7 @@ impl LocalNodeCandidate {
         Some(hello.origin).filter(|origin| !origin.is_empty())
     }
 
-    fn shares_authority(&self, home: &Home) -> bool {
+    fn shares_authority(&self, home: &EnrolmentDirectory) -> bool {
         self.home.as_ref().is_some_and(|own| own.shares_authority(home))
     }
 
@@ -50,14 +50,14 @@ impl LocalNodeCandidate {
 }
 
 /// The directory of the process that listens at this socket, taken from its `--config` argument.
-fn home_of_process(address: &str) -> Option<Home> {
+fn home_of_process(address: &str) -> Option<EnrolmentDirectory> {
     let pid = rustix::net::sockopt::socket_peercred(here::connect(address).ok()?).ok()?.pid;
     let process = PathBuf::from(format!("/proc/{}", pid.as_raw_nonzero()));
     let line = std::fs::read(process.join("cmdline")).ok()?;
     let mut words = line.split(|byte| *byte == 0).skip_while(|word| !word.starts_with(b"--config"));
     let config = words.next()?.strip_prefix(b"--config=").or_else(|| words.next())?;
     let config = process.join("cwd").join(std::ffi::OsStr::from_bytes(config));
-    Home::new(&real(config.parent()?)).ok()
+    EnrolmentDirectory::new(&real(config.parent()?)).ok()
 }
 
 fn real(path: &Path) -> PathBuf {
@@ -89,7 +89,7 @@ pub(crate) fn of_working_directory() -> Result<Vec<String>> {
     if !near.is_empty() {
         return of_one_cluster(near);
     }
-    let homes = directories.iter().filter_map(|path| Home::new(path).ok());
+    let homes = directories.iter().filter_map(|path| EnrolmentDirectory::new(path).ok());
     let mut stopped = Vec::from_iter(
         homes.filter(|home| home.configuration().exists() && home.has_note() && home.is_node()),
     );
@@ -102,12 +102,15 @@ pub(crate) fn of_working_directory() -> Result<Vec<String>> {
         return of_one_cluster(fellows);
     }
     // A node in another network namespace is only found by the socket in its directory.
-    let socket = |home: &Home| home.path().join("ctl.sock").to_string_lossy().into_owned();
+    let socket =
+        |home: &EnrolmentDirectory| home.path().join("ctl.sock").to_string_lossy().into_owned();
     let (hidden, stopped): (Vec<_>, Vec<_>) =
         stopped.into_iter().partition(|home| here::connect(&socket(home)).is_ok());
     if !hidden.is_empty() {
-        let candidate =
-            |home: Home| LocalNodeCandidate { address: socket(&home), home: Some(home) };
+        let candidate = |home: EnrolmentDirectory| LocalNodeCandidate {
+            address: socket(&home),
+            home: Some(home),
+        };
         return of_one_cluster(hidden.into_iter().map(candidate).collect());
     }
     stopped.iter().for_each(|home| errln!("{}", why_silent(home)));
@@ -115,7 +118,7 @@ pub(crate) fn of_working_directory() -> Result<Vec<String>> {
 }
 
 /// A sentence about a node or proxy that does not answer, with the command that helps.
-fn why_silent(home: &Home) -> String {
+fn why_silent(home: &EnrolmentDirectory) -> String {
     if let Some(notice) = home.removal_notice() {
         return notice;
     }
@@ -144,10 +147,11 @@ fn why_silent(home: &Home) -> String {
 /// when a command has reached no node.
 pub(crate) fn stopped_here() -> Vec<String> {
     let told = directories_here();
-    let is_told =
-        |home: &Home| home.is_node() && told.iter().any(|path| *path == real(home.path()));
+    let is_told = |home: &EnrolmentDirectory| {
+        home.is_node() && told.iter().any(|path| *path == real(home.path()))
+    };
     let homes = here::homes(|home| home.has_note() && home.configuration().exists());
-    let is_silent = |home: &&Home| {
+    let is_silent = |home: &&EnrolmentDirectory| {
         if home.is_node() {
             here::running_in(home).is_none()
         } else {

@@ -36,7 +36,7 @@ fn says(address: &SocketAddr, question: &[u8]) -> Option<Vec<u8>> {
     stream.set_read_timeout(Some(PATIENCE)).ok()?;
     stream.write_all(question).ok()?;
     let mut answer = vec![0; 5];
-    // An empty answer counts as well.
+    // A timeout or an error gives an empty answer, so that the caller tries the next protocol.
     let len = stream.read(&mut answer).unwrap_or(0);
     answer.truncate(len);
     Some(answer)

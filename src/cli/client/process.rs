@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use packmaster_server::enrolment::home::Home;
+use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::errln;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -21,7 +21,7 @@ fn is_same_file(one: &Path, other: &Path) -> bool {
 
 /// Whether `pid` is a node that has locked the directory, or a node or proxy that uses its configuration. A node that
 /// waits for its cluster has no lock yet.
-fn uses(pid: Pid, home: &Home) -> bool {
+fn uses(pid: Pid, home: &EnrolmentDirectory) -> bool {
     let process = Path::new("/proc").join(pid.as_raw_nonzero().to_string());
     let line = std::fs::read(process.join("cmdline")).unwrap_or_default();
     let words = Vec::from_iter(line.split(|byte| *byte == 0));
@@ -47,7 +47,7 @@ fn uses(pid: Pid, home: &Home) -> bool {
 }
 
 /// The process that uses `home`. `None` if there is none, or this user may not inspect it.
-pub(crate) fn find(home: &Home) -> Option<Pid> {
+pub(crate) fn find(home: &EnrolmentDirectory) -> Option<Pid> {
     let entries = std::fs::read_dir("/proc").ok()?.flatten();
     let mut all =
         entries.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?));
@@ -56,7 +56,7 @@ pub(crate) fn find(home: &Home) -> Option<Pid> {
 
 /// Stops the process that uses `home`, kills it if it hangs, and waits for its exit.
 /// Returns false if there is no such process, or this user may not inspect it.
-pub(crate) fn stop(home: &Home) -> Result<bool> {
+pub(crate) fn stop(home: &EnrolmentDirectory) -> Result<bool> {
     let Some(pid) = find(home) else { return Ok(false) };
     // A process's arguments vanish before its files are closed.
     let status = Path::new("/proc").join(pid.as_raw_nonzero().to_string()).join("status");

@@ -9,7 +9,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use packmaster_core::admin::authority::CONFIGURATION;
 use packmaster_core::admin::shell::quoted;
-use packmaster_server::enrolment::home::Home;
+use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::system::{Account, user_name};
 use rustix::process::geteuid;
 
@@ -28,7 +28,7 @@ pub(crate) struct SystemdUnit {
     pub file: PathBuf,
     /// The user whose systemd instance has the unit. `None` for a system unit.
     pub user: Option<String>,
-    pub home: Home,
+    pub home: EnrolmentDirectory,
 }
 
 /// Where the units of the user who runs this command are.
@@ -53,7 +53,7 @@ fn units_in(directory: &Path, user: Option<String>) -> Vec<SystemdUnit> {
         };
         let text = std::fs::read_to_string(&file).ok().filter(|_| name.ends_with(".service"))?;
         let config = text.lines().find_map(|line| line.strip_prefix(CONDITION))?.replace("%%", "%");
-        let home = Home::new(Path::new(config.strip_suffix(CONFIGURATION)?)).ok()?;
+        let home = EnrolmentDirectory::new(Path::new(config.strip_suffix(CONFIGURATION)?)).ok()?;
         Some(SystemdUnit { name, file, user: user.clone(), home })
     };
     std::fs::read_dir(directory).into_iter().flatten().flatten().filter_map(unit).collect()
@@ -70,7 +70,7 @@ pub(crate) fn installed() -> Vec<SystemdUnit> {
 
 impl SystemdUnit {
     /// The unit for `home`. The units of the user who owns that directory are searched too.
-    pub fn of(home: &Home) -> Option<SystemdUnit> {
+    pub fn of(home: &EnrolmentDirectory) -> Option<SystemdUnit> {
         let owner =
             home.path().metadata().ok().and_then(|directory| Account::with_uid(directory.uid()));
         let theirs =

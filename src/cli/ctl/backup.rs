@@ -27,11 +27,11 @@ use packmaster_core::admin::shell::quoted;
 use packmaster_core::replica::{
     Options, Replica, ReplicaError, Report, SharedSource, note_name, part_name,
 };
-use packmaster_core::storage::view::ReadOnly;
+use packmaster_core::storage::view::ReadOnlyFileAdapter;
 use packmaster_core::storage::{Disk, DiskError};
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{BackupNoted, NoteBackup};
-use packmaster_server::config::Output;
+use packmaster_server::config::OutputFormat;
 use packmaster_server::disk::HashBehind;
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::errln;
@@ -102,7 +102,11 @@ struct WantedStateArgs {
     allow_stale: bool,
 }
 
-pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<CtlOutput, Failure> {
+pub(super) fn run(
+    client: &Client,
+    args: &Args,
+    output: OutputFormat,
+) -> Result<CtlOutput, Failure> {
     args.state.at.check_clock(client)?;
     let answer = write(client, args, output)?;
     if args.state.at.moment().is_none() && !args.state.allow_stale {
@@ -113,7 +117,7 @@ pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<CtlOut
     Ok(answer)
 }
 
-fn write(client: &Client, args: &Args, output: Output) -> Result<CtlOutput, Failure> {
+fn write(client: &Client, args: &Args, output: OutputFormat) -> Result<CtlOutput, Failure> {
     let (dest, transfer) = (&args.dest, BackupTransfer::new(client, args.state));
     if dest == Path::new(OUT) {
         if args.retention.is_given() {
@@ -121,8 +125,8 @@ fn write(client: &Client, args: &Args, output: Output) -> Result<CtlOutput, Fail
         }
         let answer = to_standard_output(&transfer)?;
         match output {
-            Output::Table => errln!("{}", answer.text),
-            Output::Json => errln!("{:#}", answer.json),
+            OutputFormat::Table => errln!("{}", answer.text),
+            OutputFormat::Json => errln!("{:#}", answer.json),
         }
         return Ok(CtlOutput::silent());
     }
@@ -232,7 +236,7 @@ pub(super) fn at(client: &Client, args: &AtArgs) -> Result<CtlOutput, Failure> {
     if let Some(warning) = stale_warning(&copied) {
         errln!("{warning}");
     }
-    let objects = past::objects(Arc::new(ReadOnly(file)), None).map_err(refused)?;
+    let objects = past::objects(Arc::new(ReadOnlyFileAdapter(file)), None).map_err(refused)?;
     serve::run(&listener, objects, "the cluster").map_err(refused)?;
     Ok(CtlOutput::silent())
 }

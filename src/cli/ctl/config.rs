@@ -11,7 +11,7 @@ use packmaster_server::errln;
 
 use super::{CtlOutput, done};
 use crate::client::{Client, Failure, refused};
-use crate::tools::archive::Keys;
+use crate::tools::archive::ArchiveEncryptionKeys;
 
 /// Width of the table in characters when the output is not a terminal.
 const WIDTH: u16 = 120;
@@ -45,7 +45,7 @@ pub(super) fn run(client: &Client, verb: &Verb) -> Result<CtlOutput, Failure> {
             if name == ARCHIVE_RECIPIENT {
                 // The nodes check only the format of a key.
                 let keys = check_setting(name, value).map_err(refused)?.unwrap_or_default();
-                Keys::for_recipients(&keys).map_err(refused)?;
+                ArchiveEncryptionKeys::for_recipients(&keys).map_err(refused)?;
             }
             if name == ARCHIVE_URL && is_faulty_archive(client, value) {
                 return begin_archive_again(client, value);

@@ -1,6 +1,6 @@
 //! `ctl generations`: which generations each node has on its disk, and why.
 
-use packmaster_core::admin::generations::Generations;
+use packmaster_core::admin::generations::GenerationListing;
 use packmaster_core::admin::render;
 use packmaster_proto::admin;
 use packmaster_proto::admin::admin_request::Verb;
@@ -15,7 +15,7 @@ needs are always kept.
 Example: packmaster ctl generations";
 
 pub(super) fn run(client: &Client) -> Result<CtlOutput, Failure> {
-    let told: Generations = client.read(Verb::Generations(admin::Generations {}))?;
+    let told: GenerationListing = client.read(Verb::Generations(admin::Generations {}))?;
     let text = render::generations(&told).trim_end().to_owned();
     let json = serde_json::to_value(&told).expect("generations are always representable");
     Ok(CtlOutput { text, json, code: 0 })

@@ -7,9 +7,9 @@ use packmaster_core::admin::history::{Decision, History};
 use packmaster_core::admin::shell::printable;
 use packmaster_core::admin::{render, rfc3339};
 use packmaster_proto::admin::plan_restore::State;
-use packmaster_server::config::Output;
+use packmaster_server::config::OutputFormat;
 use packmaster_server::errln;
-use packmaster_server::node::admin::restore::plan::Commit;
+use packmaster_server::node::admin::restore::plan::ListedCommit;
 use serde_json::json;
 
 use super::CtlOutput;
@@ -42,7 +42,11 @@ pub struct Args {
     commits: bool,
 }
 
-pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<CtlOutput, Failure> {
+pub(super) fn run(
+    client: &Client,
+    args: &Args,
+    output: OutputFormat,
+) -> Result<CtlOutput, Failure> {
     if args.commits {
         return commits(client, args.since.unwrap_or(0));
     }
@@ -79,7 +83,7 @@ fn commits(client: &Client, since_us: u64) -> Result<CtlOutput, Failure> {
     let left_out = commits.count - commits.listed.len() as u64;
     let mut text = format!("{:>10}  {:24}  {:>7}  CLASSES", "SEQ", "TIME", "OBJECTS");
     let mut rows = Vec::new();
-    for Commit { at, objects, classes, is_given_up } in commits.listed {
+    for ListedCommit { at, objects, classes, is_given_up } in commits.listed {
         let time = rfc3339(at.time_us).unwrap_or_default();
         rows.push(json!({"seq": at.seq, "time": time, "objects": objects, "classes": classes,
             "given_up": is_given_up}));
@@ -105,7 +109,7 @@ fn follow(
     client: &Client,
     mut new: Vec<Decision>,
     mut known: u64,
-    output: Output,
+    output: OutputFormat,
 ) -> io::Result<()> {
     let mut is_lost = false;
     // A node that is cut off answers, but learns nothing new. So the nodes take turns at being asked first.
@@ -114,8 +118,8 @@ fn follow(
         for decision in new.drain(..) {
             known = known.max(decision.number);
             try_print(&match output {
-                Output::Json => serde_json::to_string(&decision)?,
-                Output::Table => format!(
+                OutputFormat::Json => serde_json::to_string(&decision)?,
+                OutputFormat::Table => format!(
                     "{:>5}  {:24}  {}",
                     decision.number,
                     decision.time.as_deref().unwrap_or("?"),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::builder::PossibleValuesParser;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{Metrics, ReadLog, SetLogLevel};
-use packmaster_server::config::Output;
+use packmaster_server::config::OutputFormat;
 use packmaster_server::errln;
 use packmaster_server::telemetry::log::{Excerpt, Line, rooms};
 use packmaster_server::terminal::EscapingWriter;
@@ -72,7 +72,11 @@ struct NodeLogReader {
     level: Option<SetLogLevel>,
 }
 
-pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<CtlOutput, Failure> {
+pub(super) fn run(
+    client: &Client,
+    args: &Args,
+    output: OutputFormat,
+) -> Result<CtlOutput, Failure> {
     let mut sources = sources(client, args)?;
     let results: Vec<_> = std::thread::scope(|scope| {
         let threads =
@@ -159,7 +163,7 @@ impl NodeLogReader {
     }
 
     /// Prints the node's new lines until standard output is closed.
-    fn follow(mut self, mut answered: bool, output: Output) {
+    fn follow(mut self, mut answered: bool, output: OutputFormat) {
         loop {
             std::thread::sleep(2 * POLL);
             let result = self.read();
@@ -194,10 +198,10 @@ fn raised(node: &str, rooms: &[rooms::RaisedLevel]) -> Vec<String> {
 }
 
 /// Prints the lines. Returns false if a write to standard output fails, for example because the pipe is closed.
-fn print(lines: &[Line], output: Output) -> bool {
+fn print(lines: &[Line], output: OutputFormat) -> bool {
     let mut out = EscapingWriter(std::io::stdout().lock());
     lines.iter().all(|line| match output {
-        Output::Table => writeln!(out, "{line}").is_ok(),
-        Output::Json => writeln!(out, "{}", line.json()).is_ok(),
+        OutputFormat::Table => writeln!(out, "{line}").is_ok(),
+        OutputFormat::Json => writeln!(out, "{}", line.json()).is_ok(),
     })
 }

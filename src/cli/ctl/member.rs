@@ -55,7 +55,7 @@ Its certificate is revoked if the CA is in certs/, or above the directory of --t
 revokes it is shown.
 Examples: packmaster ctl member remove n2 --dry-run
           packmaster ctl member remove n2")]
-    Remove(Remove),
+    Remove(RemoveMemberArgs),
     /// Admit the new disk of a member whose old disk is gone for good
     #[command(after_help = "\
 Start the node with an empty data directory first. It then waits for this command, and fetches all data from the others.
@@ -166,7 +166,7 @@ enum YesOrNo {
 
 /// The arguments of `ctl member remove`.
 #[derive(Debug, clap::Args)]
-pub struct Remove {
+pub struct RemoveMemberArgs {
     #[command(flatten)]
     common: MemberChangeArgs,
     /// Remove the member even if the cluster then survives no failure
@@ -215,10 +215,10 @@ pub(super) fn run(
 
 fn remove(
     client: &Client,
-    args: &Remove,
+    args: &RemoveMemberArgs,
     certificate: Option<&Path>,
 ) -> Result<CtlOutput, Failure> {
-    let Remove { common, force, keep_certificate } = args;
+    let RemoveMemberArgs { common, force, keep_certificate } = args;
     let (node, dry_run, reason) = common.fields();
     let before = client.status()?;
     let remove = admin::RemoveMember { node, dry_run, force: *force, reason };

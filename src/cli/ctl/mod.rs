@@ -38,7 +38,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use packmaster_proto::admin::AdminReply;
-pub use packmaster_server::config::Output;
+pub use packmaster_server::config::OutputFormat;
 use packmaster_server::errln;
 
 use packmaster_server::system::fail;
@@ -196,7 +196,7 @@ pub fn run(args: Args) -> ExitCode {
         Err(error) => return fail("packmaster ctl", error),
     };
     let is_for_people =
-        matches!(&verb, Verb::Status(args) if args.is_plain()) && output == Output::Table;
+        matches!(&verb, Verb::Status(args) if args.is_plain()) && output == OutputFormat::Table;
     let result = match verb {
         Verb::Status(args) => status::run(&client, &args, output),
         Verb::Probe(args) => probe::run(&client, &args),
@@ -236,14 +236,14 @@ pub fn run(args: Args) -> ExitCode {
         Ok(answer) => {
             match output {
                 _ if answer.text.is_empty() && answer.json.is_null() => {}
-                Output::Table => print(&answer.text),
-                Output::Json => print(&format!("{:#}", answer.json)),
+                OutputFormat::Table => print(&answer.text),
+                OutputFormat::Json => print(&format!("{:#}", answer.json)),
             }
             ExitCode::from(answer.code)
         }
         Err(failure) => {
             errln!("packmaster ctl: {failure}");
-            if output == Output::Json {
+            if output == OutputFormat::Json {
                 let told = failure.to_string();
                 print(
                     &serde_json::json!({"outcome": failure.outcome(), "message": told}).to_string(),
@@ -260,6 +260,10 @@ fn done(reply: AdminReply) -> CtlOutput {
     let json = serde_json::json!({"outcome": "done", "message": reply.message, "data": data});
     CtlOutput { text: reply.message, json, code: 0 }
 }
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::OutputFormat as Output;
 
 #[cfg(test)]
 mod tests {
@@ -287,7 +291,7 @@ mod tests {
         let options = parse(line).unwrap().options;
         assert_eq!(
             (options.client().unwrap().timeout(), options.output),
-            (Duration::from_secs(3), Output::Json)
+            (Duration::from_secs(3), OutputFormat::Json)
         );
         assert_eq!(
             nodes("promote n2 --node a:1"),

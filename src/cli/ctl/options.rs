@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use packmaster_core::parse;
 use packmaster_server::config::{
-    HTTP_PORT, Output, PEER_PORT, addresses_in, host_and_port, peer_addresses, with_port,
+    HTTP_PORT, OutputFormat, PEER_PORT, addresses_in, host_and_port, peer_addresses, with_port,
 };
 use packmaster_server::enrolment::renewal::renew_if_due;
 use packmaster_server::security::{PemFilePaths, TlsOption};
@@ -29,8 +29,8 @@ pub(super) struct Options {
     #[arg(long, global = true, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Format of standard output
-    #[arg(long, global = true, value_enum, default_value_t = Output::Table)]
-    pub output: Output,
+    #[arg(long, global = true, value_enum, default_value_t = OutputFormat::Table)]
+    pub output: OutputFormat,
     /// How long to wait for an answer, such as 10s or 1m
     #[arg(long, global = true, default_value = "10s", value_parser = parse::duration)]
     timeout: Duration,

@@ -12,7 +12,7 @@ use packmaster_core::admin::rfc3339;
 use packmaster_core::admin::shell::quoted;
 use packmaster_core::datadir::orphans::{FOLDER, HEAD_BYTES, OrphanFileHeader};
 use packmaster_core::replica::{FileOffer, Options, ReplicaError, Source, SourceError};
-use packmaster_core::shelf::{Kind, parse, split_transactions};
+use packmaster_core::shelf::{TransactionKind, parse, split_transactions};
 use packmaster_core::types::Chain;
 use packmaster_proto::admin::admin_request::Verb as Ask;
 use packmaster_proto::admin::{ListFiles, OfferedFile, ReadFile, STALE_FILE};
@@ -56,7 +56,7 @@ pub enum Verb {
 }
 
 /// A file that was set aside, and the node that has it.
-struct Orphan {
+struct OrphanFileOnNode {
     node: String,
     address: String,
     name: String,
@@ -74,7 +74,7 @@ pub(super) fn run(client: &Client, verb: &Verb) -> Result<CtlOutput, Failure> {
 }
 
 /// The files that all answering nodes have set aside, and why the other nodes could not be asked.
-fn all(client: &Client) -> Result<(Vec<Orphan>, Vec<String>), Failure> {
+fn all(client: &Client) -> Result<(Vec<OrphanFileOnNode>, Vec<String>), Failure> {
     let (mut orphans, mut troubles) = (Vec::new(), Vec::new());
     for row in &client.status()?.nodes {
         let address = &row.addresses.peer;
@@ -83,7 +83,7 @@ fn all(client: &Client) -> Result<(Vec<Orphan>, Vec<String>), Failure> {
             Ok(reply) => {
                 for OfferedFile { name, len, .. } in reply.files {
                     let (node, address) = (row.name.clone(), address.clone());
-                    orphans.push(Orphan { node, address, name, len, cut: None });
+                    orphans.push(OrphanFileOnNode { node, address, name, len, cut: None });
                 }
             }
             Err(failure) => troubles.push(format!("{}: {failure}", row.name)),
@@ -92,7 +92,7 @@ fn all(client: &Client) -> Result<(Vec<Orphan>, Vec<String>), Failure> {
     Ok((orphans, troubles))
 }
 
-impl Orphan {
+impl OrphanFileOnNode {
     fn short(&self) -> &str {
         self.name.strip_prefix(FOLDER).unwrap_or(&self.name)
     }
@@ -103,7 +103,7 @@ impl Orphan {
         Ok(client.only(&self.address).look(read)?.data.into())
     }
 
-    fn with_header(mut self, client: &Client) -> Result<Orphan, Failure> {
+    fn with_header(mut self, client: &Client) -> Result<OrphanFileOnNode, Failure> {
         if self.name.ends_with(".orphan") && self.len > 0 {
             self.cut = OrphanFileHeader::parse(&self.read(client, 0, HEAD_BYTES)?);
         }
@@ -154,9 +154,9 @@ impl Orphan {
 
 fn list(client: &Client) -> Result<CtlOutput, Failure> {
     let (orphans, troubles) = all(client)?;
-    let orphans: Vec<Orphan> =
+    let orphans: Vec<OrphanFileOnNode> =
         orphans.into_iter().map(|orphan| orphan.with_header(client)).collect::<Result<_, _>>()?;
-    let time = |orphan: &Orphan| orphan.at_wall_us().and_then(rfc3339);
+    let time = |orphan: &OrphanFileOnNode| orphan.at_wall_us().and_then(rfc3339);
     let mut table = comfy_table::Table::new();
     table.load_preset(comfy_table::presets::NOTHING);
     table.set_header(["NODE", "NAME", "BYTES", "KEPT", "WHAT"]);
@@ -172,7 +172,7 @@ fn list(client: &Client) -> Result<CtlOutput, Failure> {
     for trouble in &troubles {
         let _ = write!(text, "\n{trouble}");
     }
-    let row = |orphan: &Orphan| {
+    let row = |orphan: &OrphanFileOnNode| {
         json!({
             "node": orphan.node, "name": orphan.short(), "bytes": orphan.len, "kept_at": time(orphan),
             "what": orphan.why(),
@@ -184,7 +184,7 @@ fn list(client: &Client) -> Result<CtlOutput, Failure> {
 }
 
 /// The file with this name, with its header. If several nodes have it, their copies are equal.
-fn find(client: &Client, name: &str) -> Result<(Orphan, OrphanFileHeader), Failure> {
+fn find(client: &Client, name: &str) -> Result<(OrphanFileOnNode, OrphanFileHeader), Failure> {
     let wanted = name.strip_prefix(FOLDER).unwrap_or(name);
     let (orphans, troubles) = all(client)?;
     let Some(orphan) = orphans.into_iter().find(|orphan| orphan.short() == wanted) else {
@@ -219,9 +219,9 @@ fn show(client: &Client, name: &str) -> Result<CtlOutput, Failure> {
             }
         };
         let what = match tx.meta.kind {
-            Kind::EpochStart => "the start of an epoch",
-            Kind::Seal(_) => "a seal",
-            Kind::Commit => "a commit of",
+            TransactionKind::EpochStart => "the start of an epoch",
+            TransactionKind::Seal(_) => "a seal",
+            TransactionKind::Commit => "a commit of",
         };
         let objects: Vec<(u64, String)> = tx
             .records
@@ -351,7 +351,7 @@ mod tests {
             (head.len() - 2, "epoch 5 of node 2")
         );
         assert!(OrphanFileHeader::parse(b"packmaster orphan 1\ngeneration 2\n\n").is_none());
-        let orphan = |name: &str| Orphan {
+        let orphan = |name: &str| OrphanFileOnNode {
             node: String::new(),
             address: String::new(),
             name: name.to_owned(),

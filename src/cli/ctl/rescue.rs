@@ -11,7 +11,7 @@ use std::fmt::Write;
 
 use packmaster_core::admin::shell::quoted;
 use packmaster_core::datadir::rescue;
-use packmaster_core::datadir::survivor::{RunState, StoppedNodeFiles, Survivor};
+use packmaster_core::datadir::survivor::{StoppedNodeFiles, Survivor, SurvivorRunState};
 use packmaster_core::datadir::survivors::{MissingData, OIDS_AHEAD, RescueConsent, Survivors};
 use packmaster_core::types::Seq;
 use packmaster_server::disk::posix::PosixDisk;
@@ -109,7 +109,7 @@ fn show(found: &SearchResult) -> Result<CtlOutput, Failure> {
                     while it verifies its file at the start.";
             }
             let command = command(remains, best, &lost);
-            if let RunState::Running { .. } = best.is {
+            if let SurvivorRunState::Running { .. } = best.is {
                 let _ =
                     write!(text, "\nStop {} first, and run this command on its host.", best.name);
             }
@@ -127,8 +127,8 @@ fn show(found: &SearchResult) -> Result<CtlOutput, Failure> {
 
 fn command(remains: &Survivors, chosen: &Survivor, loss: &MissingData) -> String {
     let dir = match &chosen.is {
-        RunState::Stopped(_) => chosen.place.clone(),
-        RunState::Running { data_dir, .. } => {
+        SurvivorRunState::Stopped(_) => chosen.place.clone(),
+        SurvivorRunState::Running { data_dir, .. } => {
             data_dir.clone().unwrap_or_else(|| "/var/lib/packmaster".to_owned())
         }
     };
@@ -150,8 +150,8 @@ fn table(remains: &Survivors) -> String {
             _ if survivor.is_witness() && survivor.tip.is_none() => {
                 "witness, without data".to_owned()
             }
-            (RunState::Stopped(_), true) => "stopped, verified".to_owned(),
-            (RunState::Running { .. }, true) => "running".to_owned(),
+            (SurvivorRunState::Stopped(_), true) => "stopped, verified".to_owned(),
+            (SurvivorRunState::Running { .. }, true) => "running".to_owned(),
         };
         table.add_row([
             survivor.name.clone(),

@@ -23,7 +23,7 @@ use self::interrupt::InterruptGuard;
 use self::plan::PreparedRestore;
 use super::{CtlOutput, POLL, done};
 use crate::client::{Client, Failure, refused};
-use crate::tools::archive::{FolderUpToPiece, IdentityOption, RestorePoint};
+use crate::tools::archive::{FolderUpToPiece, RestorePoint, SecretKeyFileArg};
 use crate::tools::from_archive::take_state;
 use crate::tools::shelf::past::PointInTime;
 use crate::tools::{command_with, error_text};
@@ -57,7 +57,7 @@ pub struct Args {
     #[arg(long, value_name = "FOLDER[/OBJECT]", requires = "from")]
     up_to: Option<FolderUpToPiece>,
     #[command(flatten)]
-    identity: IdentityOption,
+    identity: SecretKeyFileArg,
     /// Show what would change, and change nothing
     #[arg(long)]
     dry_run: bool,

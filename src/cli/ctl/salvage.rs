@@ -49,7 +49,7 @@ pub struct Args {
 }
 
 /// What an administrator is shown before anything is changed.
-struct Preview {
+struct SalvageLossPreview {
     text: String,
     json: serde_json::Value,
     /// The value that `--accept-loss` must have.
@@ -69,7 +69,7 @@ fn running(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     let mut members = MembersByReachability::find(client)?;
     members.examine()?;
     let chosen = members.choose()?.clone();
-    let mut listing = Preview::of(&chosen.name, chosen.report());
+    let mut listing = SalvageLossPreview::of(&chosen.name, chosen.report());
     listing.json["missing"] = json!(members.missing_names());
     if chosen.report().damage.is_empty() && !chosen.report().is_aside {
         return Ok(
@@ -144,7 +144,7 @@ fn stopped(client: &Client, dir: &str, args: &Args) -> Result<CtlOutput, Failure
         }
     }
     let finding = salvage::examine(&disk, usize::MAX).map_err(refused)?;
-    let mut listing = Preview::of(name, &finding.report);
+    let mut listing = SalvageLossPreview::of(name, &finding.report);
     if finding.report.damage.is_empty() {
         return Ok(listing.needless("No salvage is needed: start the node."));
     }
@@ -224,11 +224,11 @@ impl MembersByReachability {
     }
 }
 
-impl Preview {
-    fn of(name: &str, report: &Report) -> Preview {
+impl SalvageLossPreview {
+    fn of(name: &str, report: &Report) -> SalvageLossPreview {
         let mut json = serde_json::to_value(report).expect("plain data");
         json["node"] = json!(name);
-        Preview {
+        SalvageLossPreview {
             text: report.text(&format!("The file of {name}")),
             json,
             figure: report.accept_loss.clone(),

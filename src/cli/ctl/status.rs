@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use packmaster_core::admin::model::Status;
 use packmaster_core::admin::render;
-use packmaster_server::config::Output;
+use packmaster_server::config::OutputFormat;
 use packmaster_server::errln;
 use packmaster_server::proxy::local_proxies;
 use packmaster_server::terminal::EscapingWriter;
@@ -63,7 +63,11 @@ pub(super) fn of_host(why: String, shows_proxies: bool) -> Result<CtlOutput, Fai
     Ok(CtlOutput { text, code, ..CtlOutput::silent() })
 }
 
-pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<CtlOutput, Failure> {
+pub(super) fn run(
+    client: &Client,
+    args: &Args,
+    output: OutputFormat,
+) -> Result<CtlOutput, Failure> {
     if args.watch {
         return watch(client, args.all, output);
     }
@@ -72,7 +76,7 @@ pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<CtlOut
         let code = render::check_code(status.verdict);
         return Ok(CtlOutput { text: status.summary, json, code });
     }
-    if output == Output::Json {
+    if output == OutputFormat::Json {
         return Ok(CtlOutput { json, ..CtlOutput::silent() });
     }
     // The text is not escaped: it has colour codes, and no control characters from untrusted sources. Standard output
@@ -91,14 +95,14 @@ pub(super) fn ask(client: &Client) -> Result<(Status, serde_json::Value), Failur
 }
 
 /// Repeats the status forever. An unreachable cluster is shown and is no error, since that is when people watch.
-fn watch(client: &Client, all: bool, output: Output) -> Result<CtlOutput, Failure> {
-    if output == Output::Table && std::io::stdout().is_terminal() {
+fn watch(client: &Client, all: bool, output: OutputFormat) -> Result<CtlOutput, Failure> {
+    if output == OutputFormat::Table && std::io::stdout().is_terminal() {
         return super::watch::run(client);
     }
     loop {
         let printed = match (ask(client), output) {
-            (Ok((_, json)), Output::Json) => try_print(&json.to_string()),
-            (Ok((status, _)), Output::Table) => try_print(&text(&status, all)),
+            (Ok((_, json)), OutputFormat::Json) => try_print(&json.to_string()),
+            (Ok((status, _)), OutputFormat::Table) => try_print(&text(&status, all)),
             (Err(failure), _) => {
                 writeln!(EscapingWriter(std::io::stderr()), "packmaster ctl: {failure}")
             }
@@ -129,7 +133,7 @@ mod tests {
     fn check_exits_with_2_if_unavailable() {
         let (_node, client) = client();
         let args = Args { watch: false, check: true, all: false };
-        let answer = run(&client, &args, Output::Table).unwrap();
+        let answer = run(&client, &args, OutputFormat::Table).unwrap();
         assert_eq!(answer.code, 2);
         assert!(answer.text.starts_with("Unavailable"), "{}", answer.text);
     }
@@ -138,7 +142,7 @@ mod tests {
     fn without_check_the_exit_status_is_0_whatever_the_verdict() {
         let (_node, client) = client();
         let args = Args { watch: false, check: false, all: false };
-        let answer = run(&client, &args, Output::Json).unwrap();
+        let answer = run(&client, &args, OutputFormat::Json).unwrap();
         assert_eq!((answer.code, answer.json["verdict"].as_str()), (0, Some("unavailable")));
     }
 }

@@ -8,7 +8,9 @@ use std::time::Duration;
 use packmaster_core::admin::model::NodeStatus;
 use packmaster_core::admin::render::{bytes, plain_table};
 use packmaster_core::admin::shell::printable;
-use packmaster_core::admin::top::{ActivityCounts, COUNT_MS_MAX, NodeTop, ROWS_MAX, TopObject};
+use packmaster_core::admin::top::{
+    ActivityCounts, COUNT_MS_MAX, NodeActivityReport, ROWS_MAX, TopObject,
+};
 use packmaster_core::admin::words::NodeRole;
 use packmaster_proto::admin::Top;
 use packmaster_proto::admin::admin_request::Verb;
@@ -41,7 +43,7 @@ fn count_ms(text: &str) -> anyhow::Result<u32> {
 
 pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     let status = client.status()?;
-    let ask = |node: &NodeStatus| -> Result<NodeTop, Failure> {
+    let ask = |node: &NodeStatus| -> Result<NodeActivityReport, Failure> {
         if !node.answering {
             return Err(refused(&node.state));
         }
@@ -81,7 +83,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
 }
 
 /// The objects' counts summed over all nodes, with the most conflicts first.
-fn added_up(tops: &[NodeTop]) -> Vec<TopObject> {
+fn added_up(tops: &[NodeActivityReport]) -> Vec<TopObject> {
     let mut all = BTreeMap::new();
     for object in tops.iter().flat_map(|top| &top.objects) {
         let sum =
@@ -94,7 +96,7 @@ fn added_up(tops: &[NodeTop]) -> Vec<TopObject> {
     all
 }
 
-fn text(tops: &[NodeTop], objects: &[TopObject], rows: usize) -> String {
+fn text(tops: &[NodeActivityReport], objects: &[TopObject], rows: usize) -> String {
     let mut total = ActivityCounts::default();
     tops.iter().for_each(|top| total += top.total);
     let ActivityCounts { commits, conflicts, loads } = total;

@@ -6,7 +6,9 @@ use packmaster_core::admin::model::{NodeStatus, Status, Verdict};
 use packmaster_core::admin::shell::printable;
 use packmaster_core::admin::words::NodeRole;
 use packmaster_core::control::COMMAND_LEVEL;
-use packmaster_core::versions::{DIRECTORY_FORMAT, PROGRAM_VERSION, PROTOCOLS, Protocols};
+use packmaster_core::versions::{
+    DIRECTORY_FORMAT, PROGRAM_VERSION, PROTOCOLS, ProtocolVersionRange,
+};
 use serde::Serialize;
 
 use super::{CtlOutput, POLL};
@@ -117,7 +119,8 @@ fn incompatibility(node: &NodeStatus, program: &str) -> Option<String> {
              install {program} on each host, and start them again: see \"From 0.1.0\" in guides/operate.md."
         ));
     };
-    let theirs = Protocols { oldest: formats.protocol_oldest, newest: formats.protocol_newest };
+    let theirs =
+        ProtocolVersionRange { oldest: formats.protocol_oldest, newest: formats.protocol_newest };
     if formats.directory > DIRECTORY_FORMAT {
         return Some(format!(
             "The data directory of {name} has format {}, which {program} cannot read. To go back to {program}, create \

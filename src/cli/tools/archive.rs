@@ -5,9 +5,9 @@ use std::process::ExitCode;
 use indicatif::HumanBytes;
 use packmaster_core::admin::shell::{printable, quoted};
 pub(crate) use packmaster_server::archive::{
-    ArchiveUpdateRequest, FolderUpToPiece, IdentityOption, Keys, Reader, RestoreError,
-    RestorePoint, UpToDateAt, VerifiedState, WriteError, WriteOutcome, Writer, newest_settings,
-    open, restore,
+    ArchiveEncryptionKeys, ArchiveUpdateRequest, FolderUpToPiece, Reader, RestoreError,
+    RestorePoint, SecretKeyFileArg, UpToDateAt, VerifiedState, WriteError, WriteOutcome, Writer,
+    newest_settings, open, restore,
 };
 use packmaster_server::archive::{
     FolderRecipients, RestorableInventory, RestorableRange, TransactionRef, gap, inspect_with,
@@ -40,7 +40,7 @@ pub struct Args {
     #[arg(value_name = "DIR-OR-URL")]
     archive: String,
     #[command(flatten)]
-    identity: IdentityOption,
+    identity: SecretKeyFileArg,
     /// Format of standard output
     #[arg(long, value_enum, default_value_t = ReplicateOutputFormat::Text)]
     output: ReplicateOutputFormat,

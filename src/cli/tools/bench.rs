@@ -19,8 +19,8 @@ use serde_json::json;
 
 mod drive;
 
-use drive::{Outcome, Request};
-use packmaster_server::config::Output;
+use drive::{BenchRequestResult, Request};
+use packmaster_server::config::OutputFormat;
 
 use super::{error_text, style, word_of};
 use crate::client::durus::{CommitAnswer, DurusClient, Socket, record, root};
@@ -65,8 +65,8 @@ pub struct Args {
     #[arg(long, default_value = "10s", value_parser = packmaster_core::parse::duration)]
     time: Duration,
     /// Format of standard output
-    #[arg(long, value_enum, default_value_t = Output::Table)]
-    output: Output,
+    #[arg(long, value_enum, default_value_t = OutputFormat::Table)]
+    output: OutputFormat,
 }
 
 /// The kind of requests that the clients send.
@@ -249,7 +249,7 @@ fn work(
 ) -> Result<BenchMeasurements> {
     let mut total = BenchMeasurements::new()?;
     let next = |nth: usize| workers[nth].next(args.workload);
-    let count = |outcome: Outcome, took: Duration| {
+    let count = |outcome: BenchRequestResult, took: Duration| {
         let us = u64::try_from(took.as_micros()).unwrap_or(LATENCY_US_MAX);
         total.objects += outcome.objects;
         total.bytes += outcome.bytes;
@@ -308,7 +308,7 @@ fn print(args: &Args, done: &BenchMeasurements, seconds: f64) {
     let requests = latency.len();
     let at = |quantile: f64| latency.value_at_quantile(quantile) as f64 / 1000.0;
     let rate = |count: u64| count as f64 / seconds;
-    if args.output == Output::Json {
+    if args.output == OutputFormat::Json {
         let result = json!({
             "version": 1, "workload": word_of(args.workload), "clients": args.clients, "address": args.address,
             "size_bytes": args.size, "bulk": args.bulk, "per_commit": args.per_commit, "seconds": seconds,

@@ -27,7 +27,7 @@ use report::{DrillVerdict, Report, StepReport};
 use site::DrillDeployment;
 use steps::{AllowedClientImpact, Drill, LONG, SHORT, STEPS, Step};
 
-use super::playground::{Home, PlaygroundOutputFormat, StopSignalCount};
+use super::playground::{PlaygroundDirectory, PlaygroundOutputFormat, StopSignalCount};
 use super::{error_text, print, stamp};
 
 #[derive(Debug, clap::Args)]
@@ -82,7 +82,7 @@ fn drill_and_report(args: &Args) -> Result<DrillVerdict> {
     let in_s3 = args.archive.as_deref().map(ArchiveLocations::in_s3).transpose()?;
     site::check_ports(args.port_base)?;
     let stop = StopSignalCount::on_signals()?;
-    let mut home = Home::empty("drill", args.data.as_deref())?;
+    let mut home = PlaygroundDirectory::empty("drill", args.data.as_deref())?;
     let path = args.report.clone();
     let path = path.unwrap_or_else(|| format!("packmaster-drill-{}.txt", stamp()).into());
     let unwritable =

@@ -12,7 +12,7 @@ use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::errln;
 use packmaster_server::system::lock;
 
-use super::archive::{self, IdentityOption, Reader, RestoreError, RestorePoint};
+use super::archive::{self, Reader, RestoreError, RestorePoint, SecretKeyFileArg};
 use super::{command_replacing, place, progress};
 
 /// Writes the state to `file`, and returns what the archive says about its cluster. `command` prefixes the messages.
@@ -20,7 +20,7 @@ pub(crate) fn take_state(
     command: &str,
     archive: &str,
     restore_point: RestorePoint,
-    identity: &IdentityOption,
+    identity: &SecretKeyFileArg,
     file: &Path,
 ) -> Result<PieceSummary> {
     let until = restore_point.moment;

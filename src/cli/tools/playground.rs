@@ -20,8 +20,8 @@ use std::sync::mpsc::{self, Receiver};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use chaos::Event;
-pub(super) use home::Home;
+use chaos::ChaosThreadMessage;
+pub(super) use home::PlaygroundDirectory;
 use indicatif::{ProgressBar, ProgressDrawTarget};
 use nodes::{Node, PlaygroundPlan};
 use packmaster_core::admin::model::{Status, Verdict};
@@ -120,9 +120,9 @@ fn play(args: &Args) -> anyhow::Result<()> {
     anyhow::ensure!(restarts || !args.chaos, "--chaos kills nodes, so give --restart-after a time");
     let stop = StopSignalCount::on_signals()?;
     let mut home = if args.chaos {
-        Home::empty("chaos", args.data.as_deref())?
+        PlaygroundDirectory::empty("chaos", args.data.as_deref())?
     } else {
-        Home::of("playground", args.data.as_deref())?
+        PlaygroundDirectory::of("playground", args.data.as_deref())?
     };
     let mut plan =
         PlaygroundPlan::new(args.nodes, args.port_base, home.path(), args.import.as_deref())?;
@@ -188,7 +188,7 @@ struct Supervisor<'a> {
     /// The relays for `--chaos`. The nodes need them until they have stopped.
     relays: Option<Arc<Relays>>,
     /// The events of `--chaos`, once the cluster has opened.
-    chaos: Option<Receiver<Event>>,
+    chaos: Option<Receiver<ChaosThreadMessage>>,
 }
 
 impl Supervisor<'_> {
@@ -219,9 +219,9 @@ impl Supervisor<'_> {
     fn follow_chaos(&self, nodes: &mut [Node]) -> Option<anyhow::Result<()>> {
         for event in self.chaos.as_ref()?.try_iter() {
             match event {
-                Event::Signal(node, signal) => nodes[node].signal(signal),
-                Event::Line(line) => self.screen.bar.suspend(|| print(&line)),
-                Event::Ended(result) => return Some(result),
+                ChaosThreadMessage::Signal(node, signal) => nodes[node].signal(signal),
+                ChaosThreadMessage::Line(line) => self.screen.bar.suspend(|| print(&line)),
+                ChaosThreadMessage::Ended(result) => return Some(result),
             }
         }
         (self.stop.count() > 1)

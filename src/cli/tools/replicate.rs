@@ -23,7 +23,9 @@ use packmaster_server::security::{SecurityError, TlsOption};
 use remote::RemoteSource;
 use serde_json::json;
 
-use crate::tools::archive::{self, FolderUpToPiece, IdentityOption, Keys, Reader, RestorePoint};
+use crate::tools::archive::{
+    self, ArchiveEncryptionKeys, FolderUpToPiece, Reader, RestorePoint, SecretKeyFileArg,
+};
 use crate::tools::destination::check_file;
 use crate::tools::shelf::past::PointInTime;
 use crate::tools::{command_with, error_text, place, print, progress};
@@ -106,7 +108,7 @@ pub struct Args {
     #[arg(long, value_name = "DURATION", value_parser = packmaster_core::parse::duration, requires = "archive")]
     archive_keep: Option<Duration>,
     #[command(flatten)]
-    identity: IdentityOption,
+    identity: SecretKeyFileArg,
     /// With an archive as source: restore the file in this folder, up to and including this object
     #[arg(long, value_name = "FOLDER[/OBJECT]", conflicts_with_all = ["follow", "host"])]
     up_to: Option<FolderUpToPiece>,
@@ -261,7 +263,7 @@ fn prepare(args: &Args) -> anyhow::Result<(Replica, Option<Archiver>)> {
         .hashed_by(HashBehind::start)
         .stamped_by(Box::new(move || stamp(&dest)));
     let Some(place) = &args.archive else { return Ok((replica, None)) };
-    let keys = Keys::for_recipients(&args.archive_recipient.join(","));
+    let keys = ArchiveEncryptionKeys::for_recipients(&args.archive_recipient.join(","));
     let keys = keys.map_err(|why| anyhow!("--archive-recipient: {why}"))?;
     ensure!(
         keys.encrypts() || args.archive_recipient.is_empty(),

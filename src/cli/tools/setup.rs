@@ -16,7 +16,7 @@ use anyhow::{Context, Result};
 use packmaster_core::admin::shell::quoted;
 use packmaster_server::config::RawConfig;
 use packmaster_server::disk::posix::{DirLock, PosixDisk};
-use packmaster_server::enrolment::home::Home;
+use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::system::fail;
 
 use super::error_text;
@@ -36,7 +36,7 @@ fn word(path: &std::path::Path) -> String {
 }
 
 /// Creates the directory, and locks it against nodes and other commands. `exec` releases the lock.
-fn claim(home: &Home) -> Result<DirLock> {
+fn claim(home: &EnrolmentDirectory) -> Result<DirLock> {
     packmaster_server::node::datadir::prepare::make_private(home.path()).with_context(|| {
         format!("cannot create {}: name another directory with --data", home.path().display())
     })?;
@@ -44,7 +44,7 @@ fn claim(home: &Home) -> Result<DirLock> {
 }
 
 /// Locks the directory for a start. With `as_service`, returns `None` if a node is running, which keeps its lock.
-fn claim_to_start(home: &Home, as_service: bool) -> Result<Option<DirLock>> {
+fn claim_to_start(home: &EnrolmentDirectory, as_service: bool) -> Result<Option<DirLock>> {
     check_service(home, as_service)?;
     match (process::find(home), SystemdUnit::of(home)) {
         (Some(_), _) if as_service => Ok(None),
@@ -60,7 +60,7 @@ fn claim_to_start(home: &Home, as_service: bool) -> Result<Option<DirLock>> {
 }
 
 /// Refuses a start that would harm this directory's service, or a directory unfit for a service. Changes nothing.
-fn check_service(home: &Home, as_service: bool) -> Result<()> {
+fn check_service(home: &EnrolmentDirectory, as_service: bool) -> Result<()> {
     let Some(unit) = SystemdUnit::of(home) else {
         return if as_service { service::check_directory(home) } else { Ok(()) };
     };
@@ -81,7 +81,7 @@ fn check_service(home: &Home, as_service: bool) -> Result<()> {
     Ok(())
 }
 
-fn refuse_if_removed(home: &Home) -> Result<()> {
+fn refuse_if_removed(home: &EnrolmentDirectory) -> Result<()> {
     refuse_if_left(home)?;
     let notice = home.removal_notice();
     notice.map_or(Ok(()), |notice| {
@@ -89,7 +89,7 @@ fn refuse_if_removed(home: &Home) -> Result<()> {
     })
 }
 
-fn refuse_if_left(home: &Home) -> Result<()> {
+fn refuse_if_left(home: &EnrolmentDirectory) -> Result<()> {
     anyhow::ensure!(
         !home.left().exists(),
         "`packmaster leave` has written the data of {} into a file for stock Durus, which may have newer commits. To \
@@ -104,6 +104,6 @@ fn refuse_if_left(home: &Home) -> Result<()> {
 }
 
 /// Writes the node's configuration with up-to-date paths, since the directory may have been moved.
-fn write_node(home: &Home, raw: RawConfig) -> Result<()> {
+fn write_node(home: &EnrolmentDirectory, raw: RawConfig) -> Result<()> {
     Ok(home.write_node(&RawConfig { data: home.path().to_owned(), tls: home.raw_tls(), ..raw })?)
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use indicatif::ProgressBar;
-use packmaster_core::shelf::{Progress, Scan, ScanItem, ScanResult};
+use packmaster_core::shelf::{Scan, ScanItem, ScanResult, ScanStepResult};
 use packmaster_core::storage::DiskFile;
 use packmaster_server::errln;
 use past::PointInTime;
@@ -35,8 +35,8 @@ pub(crate) mod serve;
 pub(crate) mod verify;
 mod versions;
 
-pub use packmaster_server::config::Output;
-pub use verify::{Examined, SuggestedRemedy, examine};
+pub use packmaster_server::config::OutputFormat;
+pub use verify::{FileDiagnosis, SuggestedRemedy, examine};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -155,15 +155,15 @@ fn scan_at(
     bar.set_length(scan.position().1);
     let end = loop {
         match scan.step(STEP_BYTES, visit)? {
-            Progress::More => bar.set_position(scan.position().0),
-            Progress::Stopped => break ScanResult { torn: None, foreign: None },
-            Progress::End(end) => break end,
+            ScanStepResult::More => bar.set_position(scan.position().0),
+            ScanStepResult::Stopped => break ScanResult { torn: None, foreign: None },
+            ScanStepResult::End(end) => break end,
         }
     };
     bar.finish_and_clear();
     Ok((scan, end))
 }
 
-// The name under which 0.3.0 exported it.
+// The names under which 0.3.0 exported these.
 #[doc(hidden)]
-pub use self::SuggestedRemedy as Next;
+pub use self::{FileDiagnosis as Examined, OutputFormat as Output, SuggestedRemedy as Next};

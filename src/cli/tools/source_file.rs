@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use packmaster_core::replica::{FileOffer, SharedSource, locked};
 use packmaster_core::shelf::Moment;
-use packmaster_core::storage::view::{ReadOnly, View};
+use packmaster_core::storage::view::{ReadOnlyFileAdapter, ReadableFile};
 use packmaster_core::storage::{DiskError, DiskFile};
 use packmaster_server::false_times::{self, UntrustedTimesError};
 use packmaster_server::system::disk_error;
@@ -13,7 +13,7 @@ use packmaster_server::system::disk_error;
 /// A file that a source offers, readable like a local file.
 struct OfferedFileReader(SharedSource, FileOffer);
 
-impl View for OfferedFileReader {
+impl ReadableFile for OfferedFileReader {
     fn name(&self) -> &str {
         &self.1.name
     }
@@ -30,7 +30,7 @@ impl View for OfferedFileReader {
 
 /// Opens an offered file for reading. It ends at the length that the source has offered.
 pub fn open(source: &SharedSource, offer: &FileOffer) -> Arc<dyn DiskFile> {
-    Arc::new(ReadOnly(OfferedFileReader(source.clone(), offer.clone())))
+    Arc::new(ReadOnlyFileAdapter(OfferedFileReader(source.clone(), offer.clone())))
 }
 
 pub fn check_times(

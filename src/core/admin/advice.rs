@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use packmaster_proto::control::Process;
 
 use super::certificate::EXPIRES_SOON_DAYS;
-use super::model::{PackNode, Status, Verdict};
+use super::model::{NodePackProgress, Status, Verdict};
 use super::view::ClusterView;
 use crate::control::DecisionKind;
 
@@ -302,7 +302,7 @@ pub fn advice(view: &ClusterView, status: &Status) -> Vec<Advice> {
     if let Some(pack) = &status.pack {
         // A pack continues without a node whose base was outvoted.
         let is_odd = |name: &str| status.node(name).is_some_and(|node| node.odd_build.is_some());
-        let failed = |node: &&PackNode| node.has_failed() && !is_odd(&node.name);
+        let failed = |node: &&NodePackProgress| node.has_failed() && !is_odd(&node.name);
         given.push(match pack.nodes.iter().find(failed) {
             Some(node) => Advice::CancelPack { name: node.name.clone(), phase: node.phase.clone() },
             None => Advice::FollowPack,

@@ -3,7 +3,7 @@
 use packmaster_proto::control::ControlState;
 use serde::{Deserialize, Serialize};
 
-use crate::control::settings::{DEFAULT, Kind, TABLE};
+use crate::control::settings::{DEFAULT, SettingValueType, TABLE};
 
 /// `ctl config show --output json`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -57,14 +57,14 @@ pub fn show(cluster: &str, state: &ControlState, keep_generations: u32) -> Confi
     ConfigListing { version: 1, cluster: cluster.to_owned(), settings }
 }
 
-fn kind(kind: Kind) -> &'static str {
+fn kind(kind: SettingValueType) -> &'static str {
     match kind {
-        Kind::Number { .. } => "number",
-        Kind::Bytes => "bytes",
-        Kind::Duration => "duration",
-        Kind::Hours => "hours",
-        Kind::Choice(_) => "choice",
-        Kind::Place | Kind::Recipients => "text",
+        SettingValueType::Number { .. } => "number",
+        SettingValueType::Bytes => "bytes",
+        SettingValueType::Duration => "duration",
+        SettingValueType::Hours => "hours",
+        SettingValueType::Choice(_) => "choice",
+        SettingValueType::Place | SettingValueType::Recipients => "text",
     }
 }
 

@@ -17,7 +17,7 @@ use crate::types::NodeId;
 
 /// `ctl generations --output json`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Generations {
+pub struct GenerationListing {
     /// Version of this layout: 1.
     pub version: u32,
     /// The cluster's name.
@@ -69,7 +69,7 @@ pub struct RetainedFiles {
 }
 
 /// For `ctl generations`. Nodes that do not answer are shown as they last reported.
-pub fn generations(view: &ClusterView) -> Generations {
+pub fn generations(view: &ClusterView) -> GenerationListing {
     let node = |member: &Member| NodeGenerations {
         name: member.name.clone(),
         answering: view.fresh_beat(NodeId(member.id)).is_some(),
@@ -77,7 +77,7 @@ pub fn generations(view: &ClusterView) -> Generations {
             .beat(NodeId(member.id))
             .map_or(Vec::new(), |beat| held(view, member, beat)),
     };
-    Generations {
+    GenerationListing {
         version: 1,
         cluster: view.cluster.clone(),
         nodes: view.data_members().map(node).collect(),
@@ -208,7 +208,9 @@ fn kept(view: &ClusterView, number: u64, bytes: u64, why: String) -> GenerationF
 
 // The names under which 0.3.0 exported these.
 #[doc(hidden)]
-pub use self::{GenerationFile as Kept, RetainedFiles as HeldBack};
+pub use self::{
+    GenerationFile as Kept, GenerationListing as Generations, RetainedFiles as HeldBack,
+};
 
 #[cfg(test)]
 mod tests {

@@ -61,7 +61,7 @@ impl Decision {
 
 /// The history does not have the decision that was asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NoDecision {
+pub enum DecisionNotFoundError {
     /// The number is outside the range that the state keeps.
     #[error(
         "decision {number} is not in the history: `packmaster ctl history` shows {first} to {last}"
@@ -80,7 +80,11 @@ pub enum NoDecision {
 }
 
 /// All decisions that are kept. With a `number` other than 0, all decisions of that decision's epoch.
-pub fn history(cluster: &str, state: &ControlState, number: u64) -> Result<History, NoDecision> {
+pub fn history(
+    cluster: &str,
+    state: &ControlState,
+    number: u64,
+) -> Result<History, DecisionNotFoundError> {
     let kept = &state.history;
     let epoch = match number {
         0 => None,
@@ -94,12 +98,12 @@ pub fn history(cluster: &str, state: &ControlState, number: u64) -> Result<Histo
     Ok(History { version: 1, cluster: cluster.to_owned(), decisions })
 }
 
-fn not_kept(kept: &[control::Decision], number: u64) -> NoDecision {
+fn not_kept(kept: &[control::Decision], number: u64) -> DecisionNotFoundError {
     match (kept.first(), kept.last()) {
         (Some(first), Some(last)) => {
-            NoDecision::NotKept { number, first: first.number, last: last.number }
+            DecisionNotFoundError::NotKept { number, first: first.number, last: last.number }
         }
-        _ => NoDecision::NoneYet(number),
+        _ => DecisionNotFoundError::NoneYet(number),
     }
 }
 
@@ -125,6 +129,10 @@ fn tell(state: &ControlState, decision: &control::Decision) -> Decision {
 pub fn without_pack_id(why: &str) -> &str {
     why.rsplit_once(" (pack ").map_or(why, |(why, _)| why)
 }
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::DecisionNotFoundError as NoDecision;
 
 #[cfg(test)]
 mod tests {

@@ -13,15 +13,15 @@ mod pack;
 mod rebase;
 
 pub use integrity::{
-    DamageExaminationStatus, FilesStatus, RotStatus, ScrubStatus, UnrepairedBlocks,
+    CorruptionStatus, DamageExaminationStatus, MissingFilesStatus, ScrubStatus, UnrepairedBlocks,
     VerifiedPosition,
 };
 pub use node::{
-    Addresses, CertificateStatus, DiskStatus, Lag, NEW_DISK, NodeStatus, OddityStatus, STARTING,
-    SupportedVersions,
+    Addresses, CertificateStatus, DiskStatus, Lag, NEW_DISK, NodeAnomalyStatus, NodeStatus,
+    STARTING, SupportedVersions,
 };
-pub use pack::{PackNode, PackStatus};
-pub use rebase::{LastRebase, RebaseMethodStatus, RebaseNow, RebaseStatus};
+pub use pack::{NodePackProgress, PackStatus};
+pub use rebase::{LastRebase, RebaseMethodStatus, RebaseStatus, RunningRebaseStatus};
 
 /// `ctl status --output json`, and the HTTP page `/status` of every node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -79,7 +79,7 @@ pub struct Status {
     #[serde(default)]
     pub readiness: super::readiness::ReadinessInputs,
     /// How far the newest election has come.
-    pub phase: Phase,
+    pub phase: ElectionPhaseStatus,
     /// Number of decisions ever made, which is the number of the newest one in the history.
     pub decisions: u64,
     /// 32 random hex digits that no other cluster has; `null` before the first election. A rescue changes it.
@@ -140,7 +140,7 @@ impl Verdict {
 /// The state of the mastership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Phase {
+pub enum ElectionPhaseStatus {
     /// No master was ever elected.
     None,
     /// The epoch is fenced, and no master is elected yet.
@@ -202,7 +202,10 @@ pub struct PassedOverCandidate {
 // The names under which 0.3.0 exported these.
 #[doc(hidden)]
 pub use self::{
-    DamageExaminationStatus as Content, OddityStatus as Disbelieved, VerifiedPosition as Verified,
+    CorruptionStatus as RotStatus, DamageExaminationStatus as Content,
+    ElectionPhaseStatus as Phase, MissingFilesStatus as FilesStatus,
+    NodeAnomalyStatus as Disbelieved, NodePackProgress as PackNode,
+    RunningRebaseStatus as RebaseNow, VerifiedPosition as Verified,
 };
 
 // The name under which 0.3.0 exported it.

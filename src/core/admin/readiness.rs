@@ -24,7 +24,7 @@ const HEARTBEATS_MISSED: u64 = 3;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadinessInputs {
     /// Why the node's clients wait although a master is elected; `null` if no such reason is known.
-    pub isolation: Option<Isolation>,
+    pub isolation: Option<IsolationReason>,
     /// The election at the end of a pack is near, under way, or just over.
     pub switching: bool,
 }
@@ -32,7 +32,7 @@ pub struct ReadinessInputs {
 /// How a node is separated from the working cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
-pub enum Isolation {
+pub enum IsolationReason {
     /// The node does not hear its master, is not heard by it, or data does not flow between the two.
     #[error("this node is cut off from the master")]
     FromMaster,
@@ -45,11 +45,11 @@ pub enum Isolation {
 }
 
 /// The result of a readiness check: a short text for people if it passes, or the reason why it fails.
-pub type Judgement = Result<&'static str, Unavailable>;
+pub type Judgement = Result<&'static str, ReadinessFailure>;
 
 /// Why a readiness check fails.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unavailable {
+pub enum ReadinessFailure {
     /// The node is a witness, which keeps no data.
     #[error("this node is a witness, and serves no clients")]
     Witness,
@@ -64,7 +64,7 @@ pub enum Unavailable {
     OtherMaster(String),
     /// A master is elected, but cannot serve the clients of this node.
     #[error(transparent)]
-    Isolated(Isolation),
+    Isolated(IsolationReason),
     /// The node was drained with `ctl drain`.
     #[error("this node is drained")]
     Drained,
@@ -113,7 +113,7 @@ fn leader_wall_us(view: &ClusterView) -> Option<u64> {
         .then(|| report.wall_us.saturating_add(age_us))
 }
 
-fn isolation(view: &ClusterView) -> Option<Isolation> {
+fn isolation(view: &ClusterView) -> Option<IsolationReason> {
     if mutants::broken(Mutant::CutOffStaysReady) {
         return None;
     }
@@ -121,10 +121,10 @@ fn isolation(view: &ClusterView) -> Option<Isolation> {
     let limit_ms = CUT_OFF_MS.max(view.beat_ms.saturating_mul(HEARTBEATS_MISSED));
     let hears = |by, of| silence_ms(view, by, of).is_some_and(|ms| ms < limit_ms);
     if view.own != master && !(hears(view.own, master) && hears(master, view.own)) {
-        return Some(Isolation::FromMaster);
+        return Some(IsolationReason::FromMaster);
     }
     if view.stalled_from_master(view.own).is_some() {
-        return Some(Isolation::FromMaster);
+        return Some(IsolationReason::FromMaster);
     }
     let has_majority = |follows: &dyn Fn(&Beat) -> bool| {
         let counts = |id: &NodeId| {
@@ -137,10 +137,10 @@ fn isolation(view: &ClusterView) -> Option<Isolation> {
         view.voters().into_iter().filter(counts).count() >= view.majority()
     };
     if !has_majority(&|beat| beat.takes_part) || view.is_master_stalled() {
-        return Some(Isolation::NoMajority);
+        return Some(IsolationReason::NoMajority);
     }
     let is_current = has_majority(&|beat| beat.takes_part && beat.promised <= view.state.epoch);
-    (!is_current).then_some(Isolation::Superseded)
+    (!is_current).then_some(IsolationReason::Superseded)
 }
 
 /// For how long `by` may have heard nothing from `of`. None if `by` was never heard itself.
@@ -150,22 +150,22 @@ fn silence_ms(view: &ClusterView, by: NodeId, of: NodeId) -> Option<u64> {
     Some(heard.age_ms.saturating_add(told.map_or(0, |peer| peer.silent_ms)))
 }
 
-impl Unavailable {
+impl ReadinessFailure {
     /// Whether the switch to a new generation explains this failure. The switch is brief, and clients wait for it
     /// without noticing. So a check waits as well, for `delays::SWITCH_PATIENCE_MS` at most.
     pub fn is_passing(&self, status: &Status) -> bool {
         let is_election = matches!(
             self,
-            Unavailable::NoMaster
-                | Unavailable::NotInStep(_)
-                | Unavailable::Isolated(Isolation::Superseded)
+            ReadinessFailure::NoMaster
+                | ReadinessFailure::NotInStep(_)
+                | ReadinessFailure::Isolated(IsolationReason::Superseded)
         );
         is_election && status.readiness.switching
     }
 }
 
-fn own(status: &Status) -> Result<&NodeStatus, Unavailable> {
-    status.own().ok_or_else(|| Unavailable::NotMember(status.answered_by.clone()))
+fn own(status: &Status) -> Result<&NodeStatus, ReadinessFailure> {
+    status.own().ok_or_else(|| ReadinessFailure::NotMember(status.answered_by.clone()))
 }
 
 fn is_named_master(status: &Status) -> bool {
@@ -180,11 +180,11 @@ fn is_drained(status: &Status) -> bool {
 /// Whether this node is the master, and has a majority.
 pub fn is_master(status: &Status) -> Judgement {
     match (&status.master, status.readiness.isolation) {
-        (None, _) => Err(Unavailable::NoMaster),
+        (None, _) => Err(ReadinessFailure::NoMaster),
         (Some(master), _) if !is_named_master(status) => {
-            Err(Unavailable::OtherMaster(master.clone()))
+            Err(ReadinessFailure::OtherMaster(master.clone()))
         }
-        (Some(_), Some(isolation)) => Err(Unavailable::Isolated(isolation)),
+        (Some(_), Some(isolation)) => Err(ReadinessFailure::Isolated(isolation)),
         (Some(_), None) => Ok("serving master"),
     }
 }
@@ -193,22 +193,22 @@ pub fn is_master(status: &Status) -> Judgement {
 pub fn is_slave(status: &Status, lag_bytes: Option<u64>) -> Judgement {
     let own = own(status)?;
     if is_named_master(status) {
-        return Err(Unavailable::IsMaster);
+        return Err(ReadinessFailure::IsMaster);
     }
     if own.is(NodeRole::Witness) {
-        return Err(Unavailable::Witness);
+        return Err(ReadinessFailure::Witness);
     }
     if is_drained(status) {
-        return Err(Unavailable::Drained);
+        return Err(ReadinessFailure::Drained);
     }
     if !own.in_step {
-        return Err(Unavailable::NotInStep(own.state_in_words().to_owned()));
+        return Err(ReadinessFailure::NotInStep(own.state_in_words().to_owned()));
     }
     if let Some(isolation) = status.readiness.isolation {
-        return Err(Unavailable::Isolated(isolation));
+        return Err(ReadinessFailure::Isolated(isolation));
     }
     match lag_bytes {
-        Some(most) if own.lag.bytes > most => Err(Unavailable::Behind(own.lag.bytes)),
+        Some(most) if own.lag.bytes > most => Err(ReadinessFailure::Behind(own.lag.bytes)),
         _ => Ok("slave in sync"),
     }
 }
@@ -217,11 +217,11 @@ pub fn is_slave(status: &Status, lag_bytes: Option<u64>) -> Judgement {
 pub fn is_ready(status: &Status) -> Judgement {
     let own = own(status)?;
     match status.readiness.isolation {
-        _ if own.is(NodeRole::Witness) => Err(Unavailable::Witness),
-        _ if is_drained(status) => Err(Unavailable::Drained),
-        Some(isolation) => Err(Unavailable::Isolated(isolation)),
-        None if status.master.is_none() => Err(Unavailable::NoMaster),
-        None if !own.in_step => Err(Unavailable::NotInStep(own.state_in_words().to_owned())),
+        _ if own.is(NodeRole::Witness) => Err(ReadinessFailure::Witness),
+        _ if is_drained(status) => Err(ReadinessFailure::Drained),
+        Some(isolation) => Err(ReadinessFailure::Isolated(isolation)),
+        None if status.master.is_none() => Err(ReadinessFailure::NoMaster),
+        None if !own.in_step => Err(ReadinessFailure::NotInStep(own.state_in_words().to_owned())),
         None => Ok("ready"),
     }
 }
@@ -230,14 +230,16 @@ pub fn is_ready(status: &Status) -> Judgement {
 pub fn is_sound(status: &Status) -> Judgement {
     let own = own(status)?;
     match own.quarantined.as_ref().or(own.failing.as_ref()) {
-        Some(_) => Err(Unavailable::Unsound(own.state_in_words().to_owned())),
+        Some(_) => Err(ReadinessFailure::Unsound(own.state_in_words().to_owned())),
         None => Ok("sound"),
     }
 }
 
-// The name under which 0.3.0 exported it.
+// The names under which 0.3.0 exported these.
 #[doc(hidden)]
-pub use self::ReadinessInputs as Readiness;
+pub use self::{
+    IsolationReason as Isolation, ReadinessFailure as Unavailable, ReadinessInputs as Readiness,
+};
 
 #[cfg(test)]
 mod tests;

@@ -3,7 +3,7 @@
 use comfy_table::presets::NOTHING;
 use comfy_table::{ContentArrangement, Table, TableComponent};
 
-use super::generations::Generations;
+use super::generations::GenerationListing;
 pub use crate::types::bytes_text as bytes;
 
 mod history;
@@ -28,7 +28,7 @@ pub fn plain_table() -> Table {
 }
 
 /// The output of `ctl generations`; ends in a newline.
-pub fn generations(told: &Generations) -> String {
+pub fn generations(told: &GenerationListing) -> String {
     let mut table = plain_table();
     table.set_header([
         "node",

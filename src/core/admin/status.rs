@@ -8,10 +8,11 @@ use packmaster_proto::control::{
 use super::advice::{self, Advice};
 use super::lag::{lag, position, tip};
 use super::model::{
-    Addresses, DamageExaminationStatus, DiskStatus, FilesStatus, GenerationStatus, LastRebase,
-    NEW_DISK, NodeStatus, OddityStatus, PackNode, PackStatus, Phase, PromoteStatus,
-    RebaseMethodStatus, RebaseNow, RebaseStatus, RotStatus, ScrubStatus, Status, SupportedVersions,
-    UnrepairedBlocks, VerifiedPosition,
+    Addresses, CorruptionStatus, DamageExaminationStatus, DiskStatus, ElectionPhaseStatus,
+    GenerationStatus, LastRebase, MissingFilesStatus, NEW_DISK, NodeAnomalyStatus,
+    NodePackProgress, NodeStatus, PackStatus, PromoteStatus, RebaseMethodStatus, RebaseStatus,
+    RunningRebaseStatus, ScrubStatus, Status, SupportedVersions, UnrepairedBlocks,
+    VerifiedPosition,
 };
 use super::safety::{self, fit};
 use super::view::{ClusterView, LastBeat};
@@ -84,12 +85,12 @@ fn promote(view: &ClusterView) -> Option<PromoteStatus> {
     })
 }
 
-fn phase(view: &ClusterView) -> Phase {
+fn phase(view: &ClusterView) -> ElectionPhaseStatus {
     match (&view.state.fencing, &view.state.mastership, view.state.opened) {
-        (Some(_), _, _) => Phase::Fencing,
-        (None, None, _) => Phase::None,
-        (None, Some(_), false) => Phase::Elected,
-        (None, Some(_), true) => Phase::Open,
+        (Some(_), _, _) => ElectionPhaseStatus::Fencing,
+        (None, None, _) => ElectionPhaseStatus::None,
+        (None, Some(_), false) => ElectionPhaseStatus::Elected,
+        (None, Some(_), true) => ElectionPhaseStatus::Open,
     }
 }
 
@@ -187,8 +188,8 @@ fn formats(beat: &Beat) -> Option<SupportedVersions> {
     })
 }
 
-fn files(report: &FilesReport) -> FilesStatus {
-    FilesStatus {
+fn files(report: &FilesReport) -> MissingFilesStatus {
+    MissingFilesStatus {
         restored: report.restored,
         nameless: non_empty(&report.nameless),
         failed: non_empty(&report.failed),
@@ -202,7 +203,7 @@ fn verified(view: &ClusterView, beat: &Beat) -> Option<VerifiedPosition> {
     Some(VerifiedPosition { seq: beat.report().verified_seq, at: Some(at), seconds_ago })
 }
 
-fn rot(view: &ClusterView, found: &Rot) -> RotStatus {
+fn rot(view: &ClusterView, found: &Rot) -> CorruptionStatus {
     let unrepaired = found.bad.iter().map(|bad| UnrepairedBlocks {
         generation: bad.generation,
         offset: bad.offset,
@@ -217,7 +218,7 @@ fn rot(view: &ClusterView, found: &Rot) -> RotStatus {
             DamageContent::Needed => DamageExaminationStatus::Needed,
         },
     });
-    RotStatus {
+    CorruptionStatus {
         found_blocks: found.found_blocks,
         repaired_blocks: found.repaired_blocks,
         vouched_blocks: found.vouched_blocks,
@@ -235,8 +236,8 @@ fn odd_build(view: &ClusterView, member: &Member) -> Option<String> {
     ))
 }
 
-fn disbelieved(view: &ClusterView, id: NodeId) -> Vec<OddityStatus> {
-    let told = |by: NodeId, age_ms: u64, oddity: &Disbelief| OddityStatus {
+fn disbelieved(view: &ClusterView, id: NodeId) -> Vec<NodeAnomalyStatus> {
+    let told = |by: NodeId, age_ms: u64, oddity: &Disbelief| NodeAnomalyStatus {
         seen_by: view.name(by),
         kind: oddity_name(oddity.kind()).to_owned(),
         what: oddity.what.clone(),
@@ -277,10 +278,10 @@ fn rebases(told: &Rebases) -> RebaseStatus {
     }
 }
 
-fn rebase_now(now: &RebaseProgress) -> RebaseNow {
+fn rebase_now(now: &RebaseProgress) -> RunningRebaseStatus {
     let known = |number: u64| Some(number).filter(|number| *number > 0);
     let share = |total: u64| now.done_bytes.min(total) as f64 / total as f64;
-    RebaseNow {
+    RunningRebaseStatus {
         method: method_name(now.method()).to_owned(),
         rung: method_name(now.method()).to_owned(),
         generation: now.generation,
@@ -418,7 +419,7 @@ fn pack_status(view: &ClusterView, pack: &PackState) -> PackStatus {
     }
 }
 
-fn pack_node(view: &ClusterView, pack: &PackState, member: &Member) -> PackNode {
+fn pack_node(view: &ClusterView, pack: &PackState, member: &Member) -> NodePackProgress {
     let id = NodeId(member.id);
     let beat = view.fresh_beat(id);
     let said = beat.and_then(|beat| beat.pack.as_ref());
@@ -435,7 +436,7 @@ fn pack_node(view: &ClusterView, pack: &PackState, member: &Member) -> PackNode 
     let (done, total) = said.map_or((0, 0), |progress| (progress.done_bytes, progress.total_bytes));
     let bytes_per_s = said.map_or(0, |progress| progress.bytes_per_s);
     let left = total.saturating_sub(done);
-    PackNode {
+    NodePackProgress {
         name: member.name.clone(),
         phase: phase.to_owned(),
         percent,

@@ -9,7 +9,7 @@ pub const ROWS_MAX: usize = 100;
 
 /// The activity of one node's clients during the sampling period.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct NodeTop {
+pub struct NodeActivityReport {
     /// The member's name.
     pub node: String,
     /// The length of the sampling period.
@@ -82,6 +82,6 @@ pub fn class_of(record: &[u8]) -> Option<String> {
     Some(format!("{}.{}", names.next()?, names.next().filter(|name| !name.is_empty())?))
 }
 
-// The name under which 0.3.0 exported it.
+// The names under which 0.3.0 exported these.
 #[doc(hidden)]
-pub use self::ActivityCounts as Counts;
+pub use self::{ActivityCounts as Counts, NodeActivityReport as NodeTop};

@@ -7,7 +7,7 @@ use packmaster_proto::control::{Beat, ControlState, Elect, Member};
 use crate::control::Role;
 use crate::mutants::{self, Mutant};
 use crate::policy::eligible::{AgreedFile, EligibilityFacts};
-use crate::policy::links::Links;
+use crate::policy::links::MemberConnectivity;
 use crate::policy::{eligible, patience, quorums};
 use crate::replication::quorum::Durability;
 use crate::types::{Chain, Generation, NodeId};
@@ -84,8 +84,8 @@ impl ClusterView {
         Some(self.fresh_beat(by)?.views.iter().find(|peer| peer.node == of.0)?.silent_ms)
     }
 
-    pub(super) fn links<'a>(&'a self) -> Links<impl Fn(NodeId) -> Option<&'a Beat>> {
-        Links { beat: |id| self.fresh_beat(id), silence_ms: self.silence_ms }
+    pub(super) fn links<'a>(&'a self) -> MemberConnectivity<impl Fn(NodeId) -> Option<&'a Beat>> {
+        MemberConnectivity { beat: |id| self.fresh_beat(id), silence_ms: self.silence_ms }
     }
 
     /// Pairs of members between which heartbeats pass, but data does not. The lower id is first.

@@ -2,7 +2,7 @@
 
 use packmaster_proto::control::OddityKind;
 
-use super::model::{NEW_DISK, NodeStatus, OddityStatus, PackNode, Status};
+use super::model::{NEW_DISK, NodeAnomalyStatus, NodePackProgress, NodeStatus, Status};
 use crate::control::PackObstacle;
 use crate::replication::quorum::Durability;
 
@@ -95,14 +95,14 @@ impl NodeStatus {
     }
 }
 
-impl OddityStatus {
+impl NodeAnomalyStatus {
     /// Whether the report is of this kind.
     pub fn is(&self, kind: OddityKind) -> bool {
         self.kind == oddity_name(kind)
     }
 }
 
-impl PackNode {
+impl NodePackProgress {
     /// Whether the pack has failed on this node.
     pub(super) fn has_failed(&self) -> bool {
         matches!(PackObstacle::in_phase(&self.phase), Some(PackObstacle::Failed(_)))

@@ -11,8 +11,8 @@ use super::levels::level_of;
 use super::packs::how_it_went;
 use super::refusal::Refusal;
 use super::state::{
-    GENERATIONS_MAX, GenerationRecord, HISTORY_MAX, HistoryEntry, LastPackEnd, Mastership, Phase,
-    Reason, Role, State,
+    ElectionPhase, GENERATIONS_MAX, GenerationRecord, HISTORY_MAX, HistoryEntry, LastPackEnd,
+    Mastership, Reason, Role, State,
 };
 use super::{legacy, settings};
 use crate::mutants::{self, Mutant};
@@ -394,7 +394,8 @@ impl State {
 
     fn on_opened(&mut self, at: u64, opened: &pb::Opened) -> CommandResult {
         let (epoch, seq) = (opened.epoch, Seq(opened.seq));
-        let waits = epoch == self.epoch.0 && self.phase() == Phase::Elected { opened: false };
+        let waits =
+            epoch == self.epoch.0 && self.phase() == ElectionPhase::Elected { opened: false };
         refuse_if(!waits, || format!("epoch {epoch} does not wait for its master to open"))?;
         let mastership = self.mastership.as_ref().expect("elected");
         let floor = mastership.floor.tip.as_ref().map_or(0, |tip| tip.seq);

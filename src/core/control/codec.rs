@@ -13,9 +13,9 @@ use super::apply::{EPOCH_MAX, NUMBER_MAX};
 use super::levels::{COMMAND_LEVEL, INSTALL_NEWER};
 use super::losses::{ALONE_MAX, LOSSES_MAX, get_loss, put_loss};
 use super::state::{
-    BuiltBase, Fencing, GENERATIONS_MAX, GenerationRecord, HISTORY_MAX, HistoryEntry, LastPackEnd,
-    Mastership, Member, MemberConfig, OutvotedBuild, Pack, PackToRestart, Reason, Role, Seal,
-    State,
+    BuiltBase, GENERATIONS_MAX, GenerationRecord, HISTORY_MAX, HistoryEntry, LastPackEnd,
+    Mastership, Member, MemberConfig, OutvotedBuild, Pack, PackMarkResult, PackToRestart,
+    PendingElection, Reason, Role, State,
 };
 use crate::types::{BlockRoot, BootId, Chain, Epoch, Generation, NodeId, Oid, PackId, Seq};
 
@@ -360,7 +360,7 @@ fn get_configured(configured: pb::Configured) -> MemberConfig {
     MemberConfig { name, durus, peer, http, priority, may_be_master }
 }
 
-fn put_fencing(fencing: &Fencing) -> pb::FenceCommand {
+fn put_fencing(fencing: &PendingElection) -> pb::FenceCommand {
     pb::FenceCommand {
         epoch: fencing.epoch.0,
         reason: fencing.reason as i32,
@@ -374,9 +374,9 @@ fn put_fencing(fencing: &Fencing) -> pb::FenceCommand {
     }
 }
 
-pub(super) fn get_fencing(fence: &pb::FenceCommand) -> Result<Fencing, InvalidField> {
+pub(super) fn get_fencing(fence: &pb::FenceCommand) -> Result<PendingElection, InvalidField> {
     let reason = Reason::try_from(fence.reason).ok().filter(|reason| *reason != Reason::None);
-    Ok(Fencing {
+    Ok(PendingElection {
         epoch: Epoch(fence.epoch),
         reason: reason.ok_or(InvalidField::Reason(fence.reason))?,
         target: some_node(fence.target),
@@ -557,8 +557,8 @@ fn get_odd_build(odd: &pb::OddBuild) -> Result<(NodeId, OutvotedBuild), InvalidF
     Ok((NodeId(odd.node), OutvotedBuild { generation, base_hash, wall_us: odd.wall_us }))
 }
 
-pub(super) fn get_seal(seal: &pb::PackSeal) -> Result<Seal, InvalidField> {
-    Ok(Seal {
+pub(super) fn get_seal(seal: &pb::PackSeal) -> Result<PackMarkResult, InvalidField> {
+    Ok(PackMarkResult {
         pack_seq: Seq(seal.pack_seq),
         cut_seq: Seq(seal.cut_seq),
         cut_chain: get_chain("the cut's chain", &seal.cut_chain)?,

@@ -80,11 +80,12 @@ pub(crate) use proxies::PROXIES_MAX;
 pub use refusal::Refusal;
 pub use rescue::{disk_of, is_successor};
 pub use settings::{ARCHIVE, ARCHIVE_RECIPIENT, ARCHIVE_URL, Settings, check as check_setting};
-pub(crate) use state::{BuiltBase, Fencing, LastPackEnd, Pack, Seal};
+pub(crate) use state::{BuiltBase, LastPackEnd, Pack, PackMarkResult, PendingElection};
 pub use state::{
-    GenerationRecord, Mastership, Member, MemberConfig, Phase, Reason, Role, State, VOTES_MIN,
+    ElectionPhase, GenerationRecord, Mastership, Member, MemberConfig, Reason, Role, State,
+    VOTES_MIN,
 };
 
-// The name under which 0.3.0 exported it.
+// The names under which 0.3.0 exported these.
 #[doc(hidden)]
-pub use self::MemberConfig as Configured;
+pub use self::{ElectionPhase as Phase, MemberConfig as Configured};

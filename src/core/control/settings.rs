@@ -34,7 +34,7 @@ pub const ARCHIVE_RECIPIENT: &str = "archive.recipient";
 
 /// The type of a setting, which says what values `check` accepts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
+pub enum SettingValueType {
     Number {
         min: u64,
         max: u64,
@@ -50,19 +50,23 @@ pub enum Kind {
     Recipients,
 }
 
-impl Kind {
+impl SettingValueType {
     /// The values that are allowed, for an error message.
     fn values(&self) -> String {
         match self {
-            Kind::Number { min, max } => format!("a number from {min} to {max}"),
-            Kind::Bytes => "a number of bytes, such as 500MB or 20GiB".into(),
-            Kind::Duration => "a time in whole seconds, such as 90s, 12h or 7days".into(),
-            Kind::Hours => "a range of hours, such as 22-5".into(),
-            Kind::Choice(words) => words.join(" or "),
-            Kind::Place => "s3://BUCKET/PREFIX without keys or options, or the absolute path of a \
+            SettingValueType::Number { min, max } => format!("a number from {min} to {max}"),
+            SettingValueType::Bytes => "a number of bytes, such as 500MB or 20GiB".into(),
+            SettingValueType::Duration => {
+                "a time in whole seconds, such as 90s, 12h or 7days".into()
+            }
+            SettingValueType::Hours => "a range of hours, such as 22-5".into(),
+            SettingValueType::Choice(words) => words.join(" or "),
+            SettingValueType::Place => {
+                "s3://BUCKET/PREFIX without keys or options, or the absolute path of a \
                             directory that all nodes reach"
-                .into(),
-            Kind::Recipients => {
+                    .into()
+            }
+            SettingValueType::Recipients => {
                 "public keys that begin with age1, as printed by `age-keygen -y FILE`".into()
             }
         }
@@ -76,7 +80,7 @@ pub struct SettingDefinition {
     /// The command level that has introduced the setting (`levels`). A new setting needs a new level, since an older
     /// member would refuse its name while the others apply it.
     pub level: u32,
-    pub kind: Kind,
+    pub kind: SettingValueType,
     /// Unit of the value.
     pub unit: &'static str,
     /// In the form that `check` returns, so sizes are in bytes. `keep.generations` has none: its default is in each
@@ -111,66 +115,66 @@ macro_rules! settings {
 }
 
 settings! {
-    "pack.garbage_share", level 0, Kind::Number { min: 0, max: 99 }, "percent", "0",
+    "pack.garbage_share", level 0, SettingValueType::Number { min: 0, max: 99 }, "percent", "0",
         "start a pack automatically when this share of the file is garbage; 0: never"
         => garbage_share: u64 = |given| given.number();
-    "pack.bytes", level 0, Kind::Bytes, "bytes", "0",
+    "pack.bytes", level 0, SettingValueType::Bytes, "bytes", "0",
         "start a pack automatically when this much was committed since the last pack; 0: never"
         => pack_bytes: u64 = |given| given.number();
-    "pack.hours", level 0, Kind::Hours, "UTC hours", "",
+    "pack.hours", level 0, SettingValueType::Hours, "UTC hours", "",
         "hours in which packs may start automatically, such as 22-5 or 1-3,12-13; empty: all"
         => hours: HoursOfDay = |given| given.hours();
-    "pack.min_distance", level 0, Kind::Duration, "time", "1h",
+    "pack.min_distance", level 0, SettingValueType::Duration, "time", "1h",
         "shortest time between the end of a pack and the next automatic one"
         => min_distance_ms: u64 = |given| given.number() * 1000;
-    "pack.builders", level 0, Kind::Number { min: 1, max: BUILDERS_MAX }, "slaves", "1",
+    "pack.builders", level 0, SettingValueType::Number { min: 1, max: BUILDERS_MAX }, "slaves", "1",
         "number of slaves that build the new generation at the same time; the master builds last"
         => builders: usize = |given| given.number() as usize;
-    "pack.master", level 0, Kind::Choice(&["last", HAND_OVER]), "", "last",
+    "pack.master", level 0, SettingValueType::Choice(&["last", HAND_OVER]), "", "last",
         "last: the master builds after the slaves, and stays master; hand_over: a slave becomes master of the new \
          generation, and the old master builds afterwards"
         => hand_over: bool = |given| given.word() == HAND_OVER;
-    "pack.rate", level 0, Kind::Bytes, "bytes a second", "0",
+    "pack.rate", level 0, SettingValueType::Bytes, "bytes a second", "0",
         "limit for what a pack reads and writes on each node; 0: no limit"
         => rate: u64 = |given| given.number();
-    "keep.generations", level 0, Kind::Number { min: 1, max: GENERATIONS_MAX }, "files", "",
+    "keep.generations", level 0, SettingValueType::Number { min: 1, max: GENERATIONS_MAX }, "files", "",
         "number of older generations to keep; default: keep_generations in each node's configuration"
         => keep_generations: Option<u64> = |given| Some(given.number()).filter(|count| *count > 0);
-    "keep.age", level 0, Kind::Duration, "time", "0s",
+    "keep.age", level 0, SettingValueType::Duration, "time", "0s",
         "also keep older generations for this time after they were replaced; 0s: do not keep any for their age"
         => keep_age_us: u64 = |given| given.number() * 1_000_000;
-    "keep.bytes", level 0, Kind::Bytes, "bytes", "0",
+    "keep.bytes", level 0, SettingValueType::Bytes, "bytes", "0",
         "limit for the total size of older generations on each node; 0: no limit"
         => keep_bytes: u64 = |given| given.number();
-    "scrub.every", level 0, Kind::Duration, "time", "1day",
+    "scrub.every", level 0, SettingValueType::Duration, "time", "1day",
         "time between two complete verifications of each node's file; 0s: only when `ctl verify` asks for one"
         => scrub_every_ms: u64 = |given| given.number() * 1000;
-    "scrub.rate", level 0, Kind::Bytes, "bytes a second", "16777216",
+    "scrub.rate", level 0, SettingValueType::Bytes, "bytes a second", "16777216",
         "limit for what a verification reads on each node; 0: no limit"
         => scrub_rate: u64 = |given| given.number();
-    REPLACED_DISK, level 0, Kind::Choice(&["manual", AUTOMATIC]), "", "manual",
+    REPLACED_DISK, level 0, SettingValueType::Choice(&["manual", AUTOMATIC]), "", "manual",
         "manual: a member's new disk waits for `ctl member replace`; automatic: it is admitted while all other voters \
          are in sync";
-    "repair.replace_after", level 0, Kind::Duration, "time", "10m",
+    "repair.replace_after", level 0, SettingValueType::Duration, "time", "10m",
         "how long the old disk must have been silent before a new one is admitted automatically; 0s: at once"
         => replace_after_ms: Option<u64> =
             |given| (SettingLookup { name: REPLACED_DISK, ..given }.word() == AUTOMATIC).then(|| given.number() * 1000);
-    DURABILITY, level 0, Kind::Choice(&DURABILITIES), "", "majority",
+    DURABILITY, level 0, SettingValueType::Choice(&DURABILITIES), "", "majority",
         "which nodes must have a commit on disk before its client gets the answer. majority: more than half of the \
          voters. all: every voter; survives the loss of all disks but one, but commits wait while any voter is down. \
          local: the master alone; commits of its own clients that no majority has yet are LOST if mastership moves"
         => durability: Durability = |given| Durability::from_name(given.word()).unwrap_or(Durability::Majority);
-    ARCHIVE_URL, level 2, Kind::Place, "", "",
+    ARCHIVE_URL, level 2, SettingValueType::Place, "", "",
         "s3://BUCKET/PREFIX, or a directory that all nodes reach, to which one node writes every commit; empty: no \
          archive"
         => archive_url: String = |given| given.text();
-    "archive.every", level 2, Kind::Duration, "time", "10s",
+    "archive.every", level 2, SettingValueType::Duration, "time", "10s",
         "time between two updates of the archive; at least 1s"
         => archive_every_ms: u64 = |given| given.number().max(1) * 1000;
-    ARCHIVE_RECIPIENT, level 2, Kind::Recipients, "", "",
+    ARCHIVE_RECIPIENT, level 2, SettingValueType::Recipients, "", "",
         "age public keys to which the archive is encrypted, separated by commas; empty: it is not encrypted"
         => archive_recipients: String = |given| given.text();
-    "archive.keep", level 2, Kind::Duration, "time", "0s",
+    "archive.keep", level 2, SettingValueType::Duration, "time", "0s",
         "how far back the archive must allow a restore; older data is removed; 0s: remove nothing"
         => archive_keep_us: u64 = |given| given.number() * 1_000_000;
 }
@@ -237,10 +241,10 @@ pub enum SettingError {
     #[error("unknown setting {0:?}; the settings are {names}", names = names())]
     Unknown(String),
     #[error("{name} cannot be {value:?}: the value must be {wanted}, or {DEFAULT:?}", wanted = kind.values())]
-    Value { name: &'static str, value: String, kind: Kind },
+    Value { name: &'static str, value: String, kind: SettingValueType },
     /// The error does not include the value, which may contain a secret.
     #[error("{name} must be {wanted}, or {DEFAULT:?}", wanted = kind.values())]
-    Secret { name: &'static str, kind: Kind },
+    Secret { name: &'static str, kind: SettingValueType },
     #[error("{name}: {why}")]
     Ambiguous { name: &'static str, why: ParseError },
 }
@@ -252,7 +256,7 @@ fn names() -> String {
 /// Like [`check`], for user input: also refuses ambiguous durations. The canonical text is what gets proposed, since
 /// every version parses it the same way.
 pub fn canonical(name: &str, value: &str) -> Result<Option<String>, SettingError> {
-    if let Some(SettingDefinition { name, kind: Kind::Duration, .. }) = definition(name)
+    if let Some(SettingDefinition { name, kind: SettingValueType::Duration, .. }) = definition(name)
         && let Err(why @ (ParseError::MinutesOrMonths { .. } | ParseError::NoUnit(_))) =
             parse::duration(value)
     {
@@ -269,7 +273,7 @@ pub fn check(name: &str, value: &str) -> Result<Option<String>, SettingError> {
     }
     let SettingDefinition { name, kind, .. } = *known;
     let parsed = SettingValue::parse(kind, value);
-    if matches!(kind, Kind::Place | Kind::Recipients) {
+    if matches!(kind, SettingValueType::Place | SettingValueType::Recipients) {
         let text = parsed.ok_or(SettingError::Secret { name, kind })?.text();
         return Ok(Some(text).filter(|text| !text.is_empty()));
     }
@@ -289,19 +293,19 @@ enum SettingValue {
 }
 
 impl SettingValue {
-    fn parse(kind: Kind, text: &str) -> Option<SettingValue> {
+    fn parse(kind: SettingValueType, text: &str) -> Option<SettingValue> {
         let text = text.trim();
         match kind {
-            Kind::Number { min, max } => {
+            SettingValueType::Number { min, max } => {
                 let number = text.parse().ok().filter(|number| (min..=max).contains(number));
                 number.map(SettingValue::Number)
             }
-            Kind::Bytes => parse::bytes(text).ok().map(SettingValue::Number),
-            Kind::Duration => parse_seconds(text).map(SettingValue::Duration),
-            Kind::Hours => HoursOfDay::parse(text).map(SettingValue::Hours),
-            Kind::Place => parse_place(text).map(SettingValue::Text),
-            Kind::Recipients => parse_recipients(text).map(SettingValue::Text),
-            Kind::Choice(words) => {
+            SettingValueType::Bytes => parse::bytes(text).ok().map(SettingValue::Number),
+            SettingValueType::Duration => parse_seconds(text).map(SettingValue::Duration),
+            SettingValueType::Hours => HoursOfDay::parse(text).map(SettingValue::Hours),
+            SettingValueType::Place => parse_place(text).map(SettingValue::Text),
+            SettingValueType::Recipients => parse_recipients(text).map(SettingValue::Text),
+            SettingValueType::Choice(words) => {
                 words.iter().find(|word| **word == text).map(|word| SettingValue::Choice(word))
             }
         }

@@ -93,7 +93,7 @@ pub struct MemberConfig {
 
 /// An epoch that is fenced, and has no master yet.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Fencing {
+pub struct PendingElection {
     pub epoch: Epoch,
     pub reason: Reason,
     pub target: Option<NodeId>,
@@ -169,7 +169,7 @@ pub struct Pack {
     pub started_wall_us: u64,
     pub asked_by: String,
     /// None while the master marks.
-    pub seal: Option<Seal>,
+    pub seal: Option<PackMarkResult>,
     /// The agreed base; None until a node has built one. Before the generation's election it can still change, if two
     /// nodes have built another one.
     pub base_hash: Option<Chain>,
@@ -259,7 +259,7 @@ pub struct OutvotedBuild {
 
 /// The result of a pack's mark, as the master has proposed it. From then on, every node can build the same base.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Seal {
+pub struct PackMarkResult {
     /// P, the transaction at which the pack began to mark.
     pub pack_seq: Seq,
     /// F, the transaction up to which the base has the objects.
@@ -325,7 +325,7 @@ pub struct LostTail {
 
 /// How far the newest election has come.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Phase {
+pub enum ElectionPhase {
     /// There has been no fence and no master yet.
     None,
     /// Voters are asked for their promises and positions.
@@ -345,7 +345,7 @@ pub enum Phase {
 pub struct State {
     pub(super) members: BTreeMap<NodeId, Member>,
     pub(super) epoch: Epoch,
-    pub(super) fencing: Option<Fencing>,
+    pub(super) fencing: Option<PendingElection>,
     pub(super) mastership: Option<Mastership>,
     /// For each member, the greatest epoch whose election counted its promise. The newest election is not enough: it
     /// need not have counted all members, and the nodes that remember the other promises may have restarted since.
@@ -415,11 +415,11 @@ impl State {
         State { members, raft_voters, last_node, ..State::default() }
     }
 
-    pub(crate) fn phase(&self) -> Phase {
+    pub(crate) fn phase(&self) -> ElectionPhase {
         match (&self.fencing, &self.mastership) {
-            (Some(fencing), _) => Phase::Fencing { epoch: fencing.epoch },
-            (None, Some(_)) => Phase::Elected { opened: self.opened.is_some() },
-            (None, None) => Phase::None,
+            (Some(fencing), _) => ElectionPhase::Fencing { epoch: fencing.epoch },
+            (None, Some(_)) => ElectionPhase::Elected { opened: self.opened.is_some() },
+            (None, None) => ElectionPhase::None,
         }
     }
 
@@ -428,7 +428,7 @@ impl State {
         self.epoch
     }
 
-    pub(crate) fn fencing(&self) -> Option<&Fencing> {
+    pub(crate) fn fencing(&self) -> Option<&PendingElection> {
         self.fencing.as_ref()
     }
 
@@ -455,7 +455,7 @@ impl State {
 
     /// Whether the present epoch's master serves clients.
     pub fn is_open(&self) -> bool {
-        self.phase() == Phase::Elected { opened: true }
+        self.phase() == ElectionPhase::Elected { opened: true }
     }
 
     /// Seq of the newest mastership's epoch start, once it is committed; also while a newer epoch is fenced.

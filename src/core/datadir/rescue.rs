@@ -19,7 +19,7 @@ use super::{founders, identity};
 use crate::control::{COMMAND_LEVEL, GenerationRecord, State, StateError};
 use crate::raft::{RaftLog, RaftLogError};
 use crate::replication::wire::Position;
-use crate::shelf::{Opened, Shelf, ShelfError};
+use crate::shelf::{OpenedShelf, Shelf, ShelfError};
 use crate::storage::task::{AMNESIAC, CONFIRMED, CURRENT, RECOVERING, REJOINING, generation_of};
 use crate::storage::{Disk, DiskError, promise, synced, whole};
 use crate::types::{Epoch, NodeId, Seq};
@@ -264,7 +264,7 @@ fn open_file(
         let aside = format!("{prefix}{CURRENT}");
         disk.rename(CURRENT, if disk.exists(name)? { &aside } else { name })?;
     }
-    let (Opened { mut shelf, torn }, damage) = Shelf::open_proved(disk, name)?;
+    let (OpenedShelf { mut shelf, torn }, damage) = Shelf::open_proved(disk, name)?;
     // The rescue discards what is missing from the file, so startup must not report it as lost.
     synced::lower(disk, shelf.tip().offset)?;
     if let Some(torn) = torn {

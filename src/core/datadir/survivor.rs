@@ -2,14 +2,14 @@
 
 use super::identity;
 use super::orphans::{FOLDER, HEAD_BYTES, OrphanFileHeader};
-use crate::admin::model::{NodeStatus, Phase, Status};
+use crate::admin::model::{ElectionPhaseStatus, NodeStatus, Status};
 use crate::admin::rfc3339;
 use crate::admin::words::NodeRole;
 use crate::control::State;
 use crate::datadir::rescue;
 use crate::replication::quorum::Durability;
 use crate::shelf;
-use crate::shelf::{Opened, Shelf, ShelfError};
+use crate::shelf::{OpenedShelf, Shelf, ShelfError};
 use crate::storage::task::{AMNESIAC, CURRENT, RECOVERING, REJOINING, generation_of};
 use crate::storage::{Disk, DiskError, loss, promise};
 use crate::types::{Chain, Epoch, Generation, NodeId, Seq, Tip};
@@ -17,10 +17,10 @@ use crate::types::{Chain, Epoch, Generation, NodeId, Seq, Tip};
 /// Why a rescue cannot continue. The text ends with the remedy.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct Refusal(pub String);
+pub struct RescueRefusal(pub String);
 
-pub(super) fn refused(error: impl std::fmt::Display) -> Refusal {
-    Refusal(error.to_string())
+pub(super) fn refused(error: impl std::fmt::Display) -> RescueRefusal {
+    RescueRefusal(error.to_string())
 }
 
 /// A surviving node of the old cluster.
@@ -48,11 +48,11 @@ pub struct Survivor {
     /// The name of its cluster; None if its identity is lost.
     pub cluster_name: Option<String>,
     /// Whether the node is running or stopped.
-    pub is: RunState,
+    pub is: SurvivorRunState,
 }
 
 /// Whether a survivor is running or stopped.
-pub enum RunState {
+pub enum SurvivorRunState {
     /// The node is stopped, and its directory was read.
     Stopped(Box<StoppedNodeFiles>),
     /// The node is running, and was asked for its status.
@@ -93,7 +93,7 @@ pub struct ClusterKnowledge {
 
 impl Survivor {
     /// Reads a disk that no node uses. Changes nothing.
-    pub fn on_disk(place: &str, disk: &dyn Disk) -> Result<Survivor, Refusal> {
+    pub fn on_disk(place: &str, disk: &dyn Disk) -> Result<Survivor, RescueRefusal> {
         read(place, disk)
     }
 
@@ -110,8 +110,8 @@ impl Survivor {
     /// The node's data directory; None if the node is running.
     pub fn directory(&self) -> Option<&StoppedNodeFiles> {
         match &self.is {
-            RunState::Stopped(directory) => Some(directory),
-            RunState::Running { .. } => None,
+            SurvivorRunState::Stopped(directory) => Some(directory),
+            SurvivorRunState::Running { .. } => None,
         }
     }
 }
@@ -147,7 +147,8 @@ pub fn running(place: &str, status: &Status) -> Survivor {
     let in_step =
         cluster.voters.iter().filter(|name| status.node(name).is_some_and(|node| node.in_step));
     let has_majority = 2 * in_step.count() > cluster.voters.len() && status.raft_leader.is_some();
-    let works = status.phase == Phase::Open && status.master.is_some() && has_majority;
+    let works =
+        status.phase == ElectionPhaseStatus::Open && status.master.is_some() && has_majority;
     Survivor {
         place: place.to_owned(),
         name: status.answered_by.clone(),
@@ -160,11 +161,11 @@ pub fn running(place: &str, status: &Status) -> Survivor {
         had: Seq(0),
         cluster: Some(cluster),
         cluster_name: Some(status.cluster.clone()),
-        is: RunState::Running { data_dir: own.and_then(|own| own.data_dir.clone()), works },
+        is: SurvivorRunState::Running { data_dir: own.and_then(|own| own.data_dir.clone()), works },
     }
 }
 
-fn read(place: &str, disk: &dyn Disk) -> Result<Survivor, Refusal> {
+fn read(place: &str, disk: &dyn Disk) -> Result<Survivor, RescueRefusal> {
     let mut troubles = Vec::new();
     let known = identity::look(disk).map_err(|error| refused(format!("{place}: {error}")))?;
     let (cluster_name, node) = known.unzip();
@@ -216,7 +217,12 @@ fn read(place: &str, disk: &dyn Disk) -> Result<Survivor, Refusal> {
         had,
         cluster: state.as_ref().map(known_of),
         cluster_name,
-        is: RunState::Stopped(Box::new(StoppedNodeFiles { file, shelf, state, is_decided })),
+        is: SurvivorRunState::Stopped(Box::new(StoppedNodeFiles {
+            file,
+            shelf,
+            state,
+            is_decided,
+        })),
     })
 }
 
@@ -251,7 +257,7 @@ fn data_file(
     disk: &dyn Disk,
     troubles: &mut Vec<String>,
     had: &mut Seq,
-) -> Result<(String, Option<Shelf>), Refusal> {
+) -> Result<(String, Option<Shelf>), RescueRefusal> {
     let link = disk.read_link(CURRENT).map_err(refused)?;
     let current = link.unwrap_or_else(|| CURRENT.to_owned());
     if disk.exists(&current).map_err(refused)? {
@@ -276,7 +282,7 @@ fn open(
     troubles: &mut Vec<String>,
     had: &mut Seq,
 ) -> Result<Shelf, ShelfError> {
-    let (Opened { shelf, torn }, damage) = Shelf::open_proved(disk, name)?;
+    let (OpenedShelf { shelf, torn }, damage) = Shelf::open_proved(disk, name)?;
     // A transaction torn by a crash was never acknowledged.
     if let (Some(torn), Some(damage)) = (torn, damage) {
         troubles.push(format!("{name} is damaged from byte {} on: {damage}", torn.offset));

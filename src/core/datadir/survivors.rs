@@ -7,11 +7,13 @@ use std::fmt::Write;
 use packmaster_proto::control::Rescue;
 use serde_json::json;
 
-use super::survivor::{ClusterKnowledge, Refusal, RunState, StoppedNodeFiles, Survivor, refused};
+use super::survivor::{
+    ClusterKnowledge, RescueRefusal, StoppedNodeFiles, Survivor, SurvivorRunState, refused,
+};
 use crate::admin::rfc3339;
 use crate::control::State;
 use crate::replication::quorum::majority;
-use crate::shelf::{Kind, Shelf, ShelfError, TxMeta, parse, split_transactions};
+use crate::shelf::{Shelf, ShelfError, TransactionKind, TxMeta, parse, split_transactions};
 use crate::storage::task::CURRENT;
 use crate::types::{Epoch, Seq, Tip};
 
@@ -78,7 +80,7 @@ impl Survivors {
     }
 
     /// What is lost if the cluster continues with `chosen`.
-    pub fn loss(&self, chosen: &Survivor, tip: Tip) -> Result<MissingData, Refusal> {
+    pub fn loss(&self, chosen: &Survivor, tip: Tip) -> Result<MissingData, RescueRefusal> {
         let others = || self.survivors.iter().filter(|node| node.place != chosen.place);
         let own = chosen.directory().and_then(|directory| directory.shelf.as_ref());
         let mut transactions: Vec<MissingTransaction> = Vec::new();
@@ -89,7 +91,7 @@ impl Survivors {
                 for lost in lacking(own, shelf, &other.name).map_err(refused)? {
                     greatest = greatest.max(lost.meta.seq);
                     let is_known = transactions.iter().any(|known| known.meta == lost.meta);
-                    if !is_known && lost.meta.kind == Kind::Commit {
+                    if !is_known && lost.meta.kind == TransactionKind::Commit {
                         transactions.push(lost);
                     }
                 }
@@ -111,7 +113,7 @@ impl Survivors {
         chosen: &Survivor,
         RescueConsent { id, figure, asked_by }: RescueConsent,
         oids_ahead: u64,
-    ) -> Result<Rescue, Refusal> {
+    ) -> Result<Rescue, RescueRefusal> {
         let Some(StoppedNodeFiles { file, shelf: Some(shelf), .. }) = chosen.directory() else {
             return Err(refused(format!(
                 "{} is not a directory with a usable data file",
@@ -145,13 +147,15 @@ impl Survivors {
 
     /// A running node that has a master.
     pub fn works(&self) -> Option<&Survivor> {
-        self.survivors.iter().find(|node| matches!(node.is, RunState::Running { works: true, .. }))
+        self.survivors
+            .iter()
+            .find(|node| matches!(node.is, SurvivorRunState::Running { works: true, .. }))
     }
 
     /// Refuses if the old cluster would continue beside a new one.
-    pub fn check_given_up(&self) -> Result<(), Refusal> {
+    pub fn check_given_up(&self) -> Result<(), RescueRefusal> {
         if let Some(node) = self.works() {
-            return Err(Refusal(format!(
+            return Err(RescueRefusal(format!(
                 "the cluster has a master, as {} reports: no rescue is needed. See `packmaster ctl status --node {}`",
                 node.name, node.place
             )));
@@ -159,7 +163,7 @@ impl Survivors {
         // Running nodes without a master have just started, or are in an election.
         let runs = |node: &Survivor| node.directory().is_none();
         match self.survivors.iter().find(|node| runs(node)) {
-            Some(node) if self.is_majority_of(runs) => Err(Refusal(format!(
+            Some(node) if self.is_majority_of(runs) => Err(RescueRefusal(format!(
                 "the running nodes are a majority, and could elect their own master beside the new cluster. See \
                  `packmaster ctl status --node {}`. To abandon those nodes anyway, stop them first",
                 node.place

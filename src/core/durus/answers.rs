@@ -6,9 +6,9 @@
 use bytes::Bytes;
 
 use super::close::CloseReason;
-use super::node::{SessionAction, View};
-use super::requests::Answer;
-use super::session::{CommandAwaitingState, CommitInFlight, WaitState};
+use super::node::{CommittedStateView, SessionAction};
+use super::requests::MasterAnswer;
+use super::session::{CommandAwaitingSeq, CommitInFlight, WaitState};
 use super::sessions::{CommittedSeqWaiter, Sessions};
 use super::wire;
 use crate::milestones::{self, DurusCommandKind, Milestone};
@@ -20,26 +20,27 @@ impl Sessions {
     pub fn on_answer(
         &mut self,
         id: u64,
-        answer: &Answer,
+        answer: &MasterAnswer,
         now: Now,
-        view: &dyn View,
+        view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) {
         match answer {
-            Answer::Synced(_) if mutants::broken(Mutant::SyncNotAwaited) => {
+            MasterAnswer::Synced(_) if mutants::broken(Mutant::SyncNotAwaited) => {
                 self.synced(id, Seq(0), now, view, out);
             }
-            Answer::Synced(seq) => self.synced(id, *seq, now, view, out),
-            Answer::Committed(seq) => self.committed(id, *seq, now, view, out),
-            Answer::Conflict { dead, changed_by, .. } => {
+            MasterAnswer::Synced(seq) => self.synced(id, *seq, now, view, out),
+            MasterAnswer::Committed(seq) => self.committed(id, *seq, now, view, out),
+            MasterAnswer::Conflict { dead, changed_by, .. } => {
                 self.conflict(id, dead, *changed_by, now, view, out);
             }
-            Answer::SendTouched => self.send_touched(id, out),
-            Answer::Oids(oids) => self.oids(id, oids, now, view, out),
-            Answer::Reserved(seq) => self.reserved(id, *seq, now, view, out),
-            Answer::Root(seq) => self.first_root(id, *seq, now, view, out),
-            Answer::Refused(why) => self.refused(id, why, out),
-            Answer::SendRecords { .. } | Answer::RegisterFirst | Answer::Done => {}
+            MasterAnswer::SendTouched => self.send_touched(id, out),
+            MasterAnswer::Oids(oids) => self.oids(id, oids, now, view, out),
+            MasterAnswer::Reserved(seq) => self.reserved(id, *seq, now, view, out),
+            MasterAnswer::Root(seq) => self.first_root(id, *seq, now, view, out),
+            MasterAnswer::Refused(why) => self.refused(id, why, out),
+            MasterAnswer::SendRecords { .. } | MasterAnswer::RegisterFirst | MasterAnswer::Done => {
+            }
         }
     }
 
@@ -49,7 +50,7 @@ impl Sessions {
         id: u64,
         seq: Seq,
         now: Now,
-        view: &dyn View,
+        view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) {
         if !self.rounds.contains_key(&id) {
@@ -79,7 +80,7 @@ impl Sessions {
         session.waiting = match session.waiting.take() {
             Some(WaitState::Sync(reading)) => {
                 let after = match reading {
-                    CommandAwaitingState::Sync => std::mem::take(&mut session.retry_after),
+                    CommandAwaitingSeq::Sync => std::mem::take(&mut session.retry_after),
                     _ => Seq(0),
                 };
                 session.held_at = (after > seq).then_some(seq);
@@ -116,7 +117,7 @@ impl Sessions {
     }
 
     /// Continues sessions that waited for transactions that are now visible on this node.
-    pub fn wake(&mut self, now: Now, view: &dyn View, out: &mut Vec<SessionAction>) {
+    pub fn wake(&mut self, now: Now, view: &dyn CommittedStateView, out: &mut Vec<SessionAction>) {
         self.resume_delayed_syncs(now, out);
         let shown = view.applied();
         while let Some((seq, conn)) = self.visible.first().copied() {
@@ -139,7 +140,13 @@ impl Sessions {
     }
 
     /// Continues a session once the transaction that it waited for is visible.
-    fn shown(&mut self, conn: ConnId, now: Now, view: &dyn View, out: &mut Vec<SessionAction>) {
+    fn shown(
+        &mut self,
+        conn: ConnId,
+        now: Now,
+        view: &dyn CommittedStateView,
+        out: &mut Vec<SessionAction>,
+    ) {
         let session = self.sessions.get_mut(&conn).expect("a waiting session exists");
         let done = match session.waiting.take() {
             Some(WaitState::Visible(_, reading)) => {
@@ -172,7 +179,7 @@ impl Sessions {
         conn: ConnId,
         done: Result<(), CloseReason>,
         now: Now,
-        view: &dyn View,
+        view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) {
         match done {
@@ -229,7 +236,7 @@ impl Sessions {
         id: u64,
         seq: Seq,
         now: Now,
-        view: &dyn View,
+        view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) {
         let Some(conn) = self.requests.get(&id).copied() else { return };
@@ -261,7 +268,7 @@ impl Sessions {
         dead: &[Oid],
         changed_by: Seq,
         now: Now,
-        view: &dyn View,
+        view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) {
         let Some((conn, commit)) = self.take_commit(id) else { return };
@@ -300,7 +307,7 @@ impl Sessions {
         id: u64,
         oids: &[Oid],
         now: Now,
-        view: &dyn View,
+        view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) {
         let Some(conn) = self.requests.get(&id).copied() else { return };

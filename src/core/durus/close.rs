@@ -51,7 +51,7 @@ pub enum CloseReason {
     },
     /// A commit's data cannot be parsed. Nothing of it is stored.
     #[error("malformed commit: {0}")]
-    Malformed(Malformed),
+    Malformed(MalformedCommitError),
     /// The master did not answer in time. The request may still have taken effect.
     #[error(
         "no answer from the master for {waited_ms} ms (limits.wait_max); outcome of {what} unknown"
@@ -120,7 +120,7 @@ impl CloseReason {
 
 /// What is wrong with a commit's data. Nothing of such a commit is stored.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Malformed {
+pub enum MalformedCommitError {
     #[error("data ends inside a record's header at byte {0}")]
     Header(usize),
     #[error("record at byte {at} has length {len}, {left} bytes are left")]

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 
 use super::close::CloseReason;
-use super::node::{SessionAction, View};
+use super::node::{CommittedStateView, SessionAction};
 use super::requests::{ForwardedCommit, RequestToMaster};
 use super::session::{
-    CommandAwaitingState, CommandToRepeat, CommitInFlight, WaitState, WorkBudgetUsed,
+    CommandAwaitingSeq, CommandToRepeat, CommitInFlight, WaitState, WorkBudgetUsed,
 };
 use super::sessions::{CommittedSeqWaiter, Sessions};
 use super::wire::{self, Command};
@@ -34,7 +34,7 @@ impl Sessions {
         conn: ConnId,
         bytes: &[u8],
         now: Now,
-        view: &dyn View,
+        view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) {
         let Some(session) = self.sessions.get_mut(&conn).filter(|session| !session.closed) else {
@@ -72,7 +72,7 @@ impl Sessions {
         &mut self,
         conn: ConnId,
         now: Now,
-        view: &dyn View,
+        view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) {
         loop {
@@ -123,7 +123,7 @@ impl Sessions {
         &mut self,
         conn: ConnId,
         now: Now,
-        view: &dyn View,
+        view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) -> Result<bool, CloseReason> {
         let session = self.sessions.get_mut(&conn);
@@ -179,7 +179,7 @@ impl Sessions {
         conn: ConnId,
         command: Command,
         now: Now,
-        view: &dyn View,
+        view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) -> Result<(), CloseReason> {
         match command {
@@ -194,11 +194,9 @@ impl Sessions {
             }
             Command::NewOids(0) => {}
             Command::NewOids(count) => self.ask_oids(conn, count.into(), now, out)?,
-            Command::Load(oid) => {
-                self.read(conn, CommandAwaitingState::Load(oid), now, view, out)?
-            }
+            Command::Load(oid) => self.read(conn, CommandAwaitingSeq::Load(oid), now, view, out)?,
             Command::Bulk(oids) => {
-                self.read(conn, CommandAwaitingState::Bulk(oids), now, view, out)?
+                self.read(conn, CommandAwaitingSeq::Bulk(oids), now, view, out)?
             }
             Command::Sync => self.on_sync(conn, now, view, out)?,
             Command::Commit => self.on_commit(conn, now, view, out)?,
@@ -222,9 +220,9 @@ impl Sessions {
     pub(super) fn read(
         &mut self,
         conn: ConnId,
-        reading: CommandAwaitingState,
+        reading: CommandAwaitingSeq,
         now: Now,
-        view: &dyn View,
+        view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) -> Result<(), CloseReason> {
         if self.sessions[&conn].fresh {
@@ -238,7 +236,7 @@ impl Sessions {
     pub(super) fn sync(
         &mut self,
         conn: ConnId,
-        then: CommandAwaitingState,
+        then: CommandAwaitingSeq,
         now: Now,
         out: &mut Vec<SessionAction>,
     ) {
@@ -257,9 +255,9 @@ impl Sessions {
     pub(super) fn answer_reading(
         &mut self,
         conn: ConnId,
-        reading: CommandAwaitingState,
+        reading: CommandAwaitingSeq,
         now: Now,
-        view: &dyn View,
+        view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) -> Result<(), CloseReason> {
         let (shown, told) = (view.applied(), self.log.last());
@@ -270,24 +268,22 @@ impl Sessions {
         let session = self.sessions.get_mut(&conn).expect("an open session");
         session.restart_clock(now);
         match reading {
-            CommandAwaitingState::Load(Oid::ROOT)
+            CommandAwaitingSeq::Load(Oid::ROOT)
                 if session.touched.is_empty() && !view.has_root() =>
             {
                 self.ask_first_root(conn, now, out);
             }
-            CommandAwaitingState::Load(oid) => {
+            CommandAwaitingSeq::Load(oid) => {
                 self.load(conn, Cow::Borrowed(&[oid]), now, view, out)?
             }
-            CommandAwaitingState::FirstRoot => {
+            CommandAwaitingSeq::FirstRoot => {
                 // The client has read nothing yet, so it need not be told of any change up to now.
                 session.invalid.start_at(told);
                 self.load(conn, Cow::Borrowed(&[Oid::ROOT]), now, view, out)?;
             }
-            CommandAwaitingState::Bulk(oids) => {
-                self.load(conn, Cow::Owned(oids), now, view, out)?
-            }
-            CommandAwaitingState::Sync => self.tell(conn, None, out),
-            CommandAwaitingState::Commit => {
+            CommandAwaitingSeq::Bulk(oids) => self.load(conn, Cow::Owned(oids), now, view, out)?,
+            CommandAwaitingSeq::Sync => self.tell(conn, None, out),
+            CommandAwaitingSeq::Commit => {
                 session.commit_base = Some(shown);
                 session.commit_told = now;
                 self.find_hints(conn);
@@ -298,7 +294,12 @@ impl Sessions {
     }
 
     /// Gives the next waiting session its share of work. The node does other work between two calls.
-    pub fn run_queued_work(&mut self, now: Now, view: &dyn View, out: &mut Vec<SessionAction>) {
+    pub fn run_queued_work(
+        &mut self,
+        now: Now,
+        view: &dyn CommittedStateView,
+        out: &mut Vec<SessionAction>,
+    ) {
         let Some(conn) = self.sharing.pop_front() else { return };
         let Some(session) = self.sessions.get_mut(&conn).filter(|session| !session.closed) else {
             return;
@@ -312,7 +313,7 @@ impl Sessions {
         &mut self,
         conn: ConnId,
         now: Now,
-        view: &dyn View,
+        view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) {
         if self.has_prefetched(conn) {
@@ -341,7 +342,13 @@ impl Sessions {
     }
 
     /// Gives the session its share of work, unless its client must first receive the pending output.
-    fn share(&mut self, conn: ConnId, now: Now, view: &dyn View, out: &mut Vec<SessionAction>) {
+    fn share(
+        &mut self,
+        conn: ConnId,
+        now: Now,
+        view: &dyn CommittedStateView,
+        out: &mut Vec<SessionAction>,
+    ) {
         let session = self.sessions.get_mut(&conn).expect("an open session");
         if session.draining.is_some() {
             return;
@@ -366,7 +373,12 @@ impl Sessions {
     }
 
     /// Retries all sessions that wait for a repair, after a block was repaired or turned out to be beyond repair.
-    pub fn resume_after_repair(&mut self, now: Now, view: &dyn View, out: &mut Vec<SessionAction>) {
+    pub fn resume_after_repair(
+        &mut self,
+        now: Now,
+        view: &dyn CommittedStateView,
+        out: &mut Vec<SessionAction>,
+    ) {
         for conn in std::mem::take(&mut self.damaged) {
             let session = self.sessions.get_mut(&conn).expect("a waiting session exists");
             let since = session.waiting_since;

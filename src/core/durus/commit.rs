@@ -23,7 +23,7 @@ use bytes::Bytes;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use super::close::Malformed;
+use super::close::MalformedCommitError;
 use super::oids::{ExistsFn, OidOwnership, OidPool, SessionKey};
 use super::stateless::is_stateless;
 use crate::milestones::{self, ConflictCause};
@@ -414,17 +414,18 @@ fn conflict(why: &str, changed_by: Seq) -> CommitVerdict {
 
 /// The oids of the records, if all records are valid. The session's node has checked them already, but the master
 /// trusts other nodes no more than clients.
-fn well_formed(records: &[(Oid, Bytes)]) -> Result<RoaringTreemap, Malformed> {
+fn well_formed(records: &[(Oid, Bytes)]) -> Result<RoaringTreemap, MalformedCommitError> {
     let mut oids = RoaringTreemap::new();
     work::records(records.len());
     for (oid, record) in records {
-        shelf::check_record(*oid, record).map_err(|why| Malformed::Record { oid: *oid, why })?;
+        shelf::check_record(*oid, record)
+            .map_err(|why| MalformedCommitError::Record { oid: *oid, why })?;
         if !oids.insert(oid.0) {
-            return Err(Malformed::Twice(*oid));
+            return Err(MalformedCommitError::Twice(*oid));
         }
     }
     if oids.is_empty() {
-        return Err(Malformed::Empty);
+        return Err(MalformedCommitError::Empty);
     }
     Ok(oids)
 }

@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-use super::node::{SessionAction, View};
+use super::node::{CommittedStateView, SessionAction};
 use super::session::WaitState;
 use super::sessions::Sessions;
 use crate::delays::{CONTENTION_MS, PROMPT_MS, RESERVATION_WAIT_MS};
@@ -81,7 +81,7 @@ impl Sessions {
     pub(super) fn advance_commit_queue(
         &mut self,
         now: Now,
-        view: &dyn View,
+        view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) {
         // A session that continues here may queue its next commit, which waits for the next call.

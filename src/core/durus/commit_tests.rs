@@ -348,7 +348,7 @@ struct Member {
 /// The state that a member shows, and the transactions that its file contains beyond that.
 struct Shown<'a>(&'a BTreeMap<Oid, Bytes>, Seq, &'a [Appended]);
 
-impl View for Shown<'_> {
+impl CommittedStateView for Shown<'_> {
     fn load(&self, oid: Oid) -> Result<Option<Bytes>, ReadError> {
         Ok(self.0.get(&oid).cloned())
     }

@@ -12,10 +12,10 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-use super::node::{SessionAction, View};
+use super::node::{CommittedStateView, SessionAction};
 use super::oids::{SessionHost, SessionKey};
 use super::requests::RequestToMaster;
-use super::session::{CommandAwaitingState, WaitState};
+use super::session::{CommandAwaitingSeq, WaitState};
 use super::sessions::Sessions;
 use crate::delays::FIRST_ROOT_WAIT_MS;
 use crate::types::{BootId, ConnId, Now, Oid, Seq};
@@ -110,7 +110,7 @@ impl Sessions {
         id: u64,
         seq: Seq,
         now: Now,
-        view: &dyn View,
+        view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) {
         let Some(conn) = self.requests.get(&id).copied() else { return };
@@ -127,7 +127,7 @@ impl Sessions {
             let done = self.load(conn, Cow::Borrowed(&[Oid::ROOT]), now, view, out);
             return self.continue_session(conn, done, now, view, out);
         }
-        self.wait(conn, WaitState::Visible(seq, CommandAwaitingState::FirstRoot), now);
+        self.wait(conn, WaitState::Visible(seq, CommandAwaitingSeq::FirstRoot), now);
         self.visible.insert((seq, conn));
         self.wake(now, view, out);
     }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::invalidations::{ChangeLog, SessionInvalidations};
 use super::node::SessionAction;
-use super::session::{CommandAwaitingState, CommitInFlight, WaitState};
+use super::session::{CommandAwaitingSeq, CommitInFlight, WaitState};
 use super::sessions::{CommittedSeqWaiter, Sessions};
 use crate::delays::{CONTENTION_MS, RESERVATION_WAIT_MS};
 use crate::types::{ConnId, Now, Oid};
@@ -122,9 +122,9 @@ impl Sessions {
         out: &mut Vec<SessionAction>,
     ) {
         let Some((commit, _)) = self.undecided_changes(conn).next() else {
-            return self.sync(conn, CommandAwaitingState::Sync, now, out);
+            return self.sync(conn, CommandAwaitingSeq::Sync, now, out);
         };
-        self.wait(conn, WaitState::Sync(CommandAwaitingState::Sync), now);
+        self.wait(conn, WaitState::Sync(CommandAwaitingSeq::Sync), now);
         let due_us = now.mono_us + RESERVATION_WAIT_MS * 1000;
         self.delayed_syncs.push(DelayedSync { conn, commit, due_us });
     }

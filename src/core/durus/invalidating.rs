@@ -14,7 +14,7 @@ use super::node::{SessionAction, UncommittedTail};
 use super::requests::RequestToMaster;
 use super::session::WaitState;
 use super::sessions::Sessions;
-use super::still_cached::CacheSurvey;
+use super::still_cached::RemovedOidCacheScan;
 use super::wire;
 use crate::mutants::{self, Mutant};
 use crate::types::{CommitId, ConnId, Generation, Now, Oid, Seq};
@@ -107,7 +107,7 @@ impl Sessions {
     ) {
         self.log.remove(generation, oids);
         self.announce(out);
-        self.survey = Some(CacheSurvey::default());
+        self.survey = Some(RemovedOidCacheScan::default());
         self.continue_survey(out);
     }
 

@@ -71,14 +71,14 @@ macro_rules! declare {
 
         impl Default for Limits {
             fn default() -> Limits {
-                Limits { $($field: Unit::$unit.read(stringify!($default)) as $type,)* $($flag: $flag_default,)* }
+                Limits { $($field: LimitUnit::$unit.read(stringify!($default)) as $type,)* $($flag: $flag_default,)* }
             }
         }
 
         impl Limits {
             /// All limits by key, as counts, bytes or seconds.
-            pub fn by_key(&self) -> [(&'static str, f64); [$(Unit::$unit),*].len()] {
-                [$(([$(stringify!($key),)? stringify!($field)][0], Unit::$unit.metric(self.$field as u64))),*]
+            pub fn by_key(&self) -> [(&'static str, f64); [$(LimitUnit::$unit),*].len()] {
+                [$(([$(stringify!($key),)? stringify!($field)][0], LimitUnit::$unit.metric(self.$field as u64))),*]
             }
         }
     };
@@ -94,7 +94,7 @@ impl Limits {
 
 /// What a limit measures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unit {
+pub enum LimitUnit {
     /// A number of things.
     Count,
     /// A size, or bytes per second.
@@ -103,26 +103,26 @@ pub enum Unit {
     Time,
 }
 
-impl Unit {
+impl LimitUnit {
     /// The value of a row's default. Panics if that is not written in this unit.
     pub fn read(self, default: &str) -> u64 {
         let text = default.trim_matches('"');
         let value = match self {
-            Unit::Count => text.parse().ok(),
-            Unit::Bytes => parse::bytes(text).ok(),
-            Unit::Time => parse::duration(text).ok().map(|time| time.as_millis() as u64),
+            LimitUnit::Count => text.parse().ok(),
+            LimitUnit::Bytes => parse::bytes(text).ok(),
+            LimitUnit::Time => parse::duration(text).ok().map(|time| time.as_millis() as u64),
         };
         value.expect("a default is written in the unit of its row")
     }
 
     fn metric(self, value: u64) -> f64 {
-        value as f64 / if self == Unit::Time { 1000.0 } else { 1.0 }
+        value as f64 / if self == LimitUnit::Time { 1000.0 } else { 1.0 }
     }
 }
 
 /// What a listener allows its clients. The default is everything that the node's [`Limits`] allow.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Access {
+pub struct ListenerPolicy {
     /// A command that could change anything closes the connection.
     pub read_only: bool,
     /// If set, overrides the node's `transaction_bytes_max`.
@@ -131,7 +131,7 @@ pub struct Access {
     pub bulk_oids_max: Option<u32>,
 }
 
-impl Access {
+impl ListenerPolicy {
     /// The input limits for a client of this listener.
     pub(super) fn limits(&self, node: &Limits) -> Limits {
         Limits {

@@ -6,9 +6,9 @@ use bytes::{Bytes, BytesMut};
 
 use super::close::CloseReason;
 use super::limits::Limits;
-use super::node::{ReadError, SessionAction, View};
+use super::node::{CommittedStateView, ReadError, SessionAction};
 use super::session::{
-    BulkLoadProgress, CommandAwaitingState, CommandToRepeat, OIDS_AT_ONCE, Session, WaitState,
+    BulkLoadProgress, CommandAwaitingSeq, CommandToRepeat, OIDS_AT_ONCE, Session, WaitState,
 };
 use super::sessions::Sessions;
 use super::{read_ahead, wire};
@@ -30,7 +30,7 @@ impl Sessions {
         conn: ConnId,
         oids: Cow<'_, [Oid]>,
         now: Now,
-        view: &dyn View,
+        view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) -> Result<(), CloseReason> {
         let session = self.sessions.get_mut(&conn).expect("an open session");
@@ -40,7 +40,7 @@ impl Sessions {
         }
         let mut optional_bytes = read_ahead::limit_of(&oids);
         let log = &self.log;
-        let mut find = |session: &mut Session, oid: Oid, answers: &mut LoadAnswers| {
+        let mut find = |session: &mut Session, oid: Oid, answers: &mut LoadReplyBuffer| {
             let Session { invalid, touched, .. } = session;
             if invalid.contains(conn, oid, touched, log)
                 && !mutants::broken(Mutant::ChangedIsLoaded)
@@ -60,7 +60,7 @@ impl Sessions {
             LoadBatchOutcome::Damaged => {
                 self.wait_for_repair(
                     conn,
-                    CommandToRepeat::All(CommandAwaitingState::Bulk(oids.into_owned())),
+                    CommandToRepeat::All(CommandAwaitingSeq::Bulk(oids.into_owned())),
                     now,
                 );
                 return Ok(());
@@ -113,7 +113,7 @@ impl Sessions {
         conn: ConnId,
         mut bulk: BulkLoadProgress,
         now: Now,
-        view: &dyn View,
+        view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) -> Result<(), CloseReason> {
         let session = self.sessions.get_mut(&conn).expect("an open session");
@@ -122,7 +122,7 @@ impl Sessions {
         // no file.
         let same_file = bulk.generation == log.generation();
         let (as_of, invalid) = (bulk.as_of, &bulk.invalid);
-        let mut find = |session: &mut Session, oid: Oid, answers: &mut LoadAnswers| {
+        let mut find = |session: &mut Session, oid: Oid, answers: &mut LoadReplyBuffer| {
             if invalid.contains(oid.0) {
                 return Ok(Err(wire::INVALID));
             }
@@ -155,7 +155,7 @@ impl Sessions {
 
 /// Answers to loads, in order.
 #[derive(Default)]
-struct LoadAnswers {
+struct LoadReplyBuffer {
     pieces: Vec<Bytes>,
     /// The last piece, still being written.
     last: BytesMut,
@@ -166,9 +166,14 @@ struct LoadAnswers {
     record_bytes_max: Option<usize>,
 }
 
-impl LoadAnswers {
+impl LoadReplyBuffer {
     /// Adds the visible record of an object.
-    fn load(&mut self, session: &mut Session, oid: Oid, view: &dyn View) -> LoadResult {
+    fn load(
+        &mut self,
+        session: &mut Session,
+        oid: Oid,
+        view: &dyn CommittedStateView,
+    ) -> LoadResult {
         let mut kept = None;
         view.with_kept(oid, &mut |record| {
             kept = Some(self.admit(session, oid, record).map(|()| self.copy(record)));
@@ -250,7 +255,7 @@ impl LoadAnswers {
 /// The result of one share of a load.
 enum LoadBatchOutcome {
     /// The answers, and how many objects of the whole load are done.
-    Answers(LoadAnswers, usize),
+    Answers(LoadReplyBuffer, usize),
     /// The first object is damaged on the disk.
     Damaged,
     /// The first object is not in memory.
@@ -268,9 +273,9 @@ fn load_share(
     first: usize,
     optional_bytes: &mut Option<usize>,
     limits: &Limits,
-    find: &mut impl FnMut(&mut Session, Oid, &mut LoadAnswers) -> LoadResult,
+    find: &mut impl FnMut(&mut Session, Oid, &mut LoadReplyBuffer) -> LoadResult,
 ) -> Result<LoadBatchOutcome, CloseReason> {
-    let mut answers = LoadAnswers::default();
+    let mut answers = LoadReplyBuffer::default();
     for (done, oid) in oids.iter().enumerate().skip(first) {
         let is_optional = optional_bytes.is_some() && done > 0;
         if is_optional && done + 1 == oids.len() {

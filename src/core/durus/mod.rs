@@ -77,17 +77,23 @@ pub use close::CloseReason;
 pub(crate) use commit::{CommitChecker, CommitContext, CommitRequest, CommitVerdict};
 pub(crate) use first_root::RootCreationArbiter;
 pub use invalidating::INVALIDATIONS_AT_ONCE;
-pub use limits::{Access, COMMAND_MAX, Limits, TRANSACTION_BYTES_MOST, Unit, WAIT_MAX};
-pub(crate) use node::{ReadError, SessionAction, UncommittedTail, View};
+pub use limits::{
+    COMMAND_MAX, LimitUnit, Limits, ListenerPolicy, TRANSACTION_BYTES_MOST, WAIT_MAX,
+};
+pub(crate) use node::{CommittedStateView, ReadError, SessionAction, UncommittedTail};
 pub use oids::BLOCK_OIDS_MAX;
 pub(crate) use oids::{
     BLOCK_SESSION, FileOidBounds, OidAllocationOutcome, OidOwnership, OidPool, SessionHost,
     SessionKey,
 };
-pub(crate) use requests::{Answer, ForwardedCommit, RequestToMaster};
+pub(crate) use requests::{ForwardedCommit, MasterAnswer, RequestToMaster};
 pub(crate) use reservations::{ReservationQueue, ReservationRequest, ReservationStatus};
 pub(crate) use saved::{SavedReferences, SavedSessions};
 pub(crate) use saved_waits::SavedWaitingCommands;
 pub(crate) use session::OIDS_AT_ONCE;
 pub(crate) use sessions::Sessions;
 pub(crate) use still_cached::RemovedOidsStillCached;
+
+// The names under which 0.3.0 exported these.
+#[doc(hidden)]
+pub use self::{LimitUnit as Unit, ListenerPolicy as Access};

@@ -20,7 +20,7 @@ pub enum ReadError {
 }
 
 /// The node's committed state, as loads see it. It does not change during a call.
-pub trait View {
+pub trait CommittedStateView {
     /// The record of an object, as sent to clients; None if there is no such object.
     fn load(&self, oid: Oid) -> Result<Option<Bytes>, ReadError>;
     /// Calls `take` with the object's record if that is available without any work. Otherwise the caller uses `load`.

@@ -66,7 +66,7 @@ impl ForwardedCommit {
 
 /// The master's answer to a `RequestToMaster`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Answer {
+pub enum MasterAnswer {
     /// Everything that was committed at the time of the request is in the file up to this seq.
     Synced(Seq),
     /// The commit is stored as this transaction, and may be acknowledged to the client.

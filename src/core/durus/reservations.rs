@@ -87,7 +87,7 @@ impl<A: Copy> ReservationQueue<A> {
         self.retain(|known| known.session != session || known.request > request);
     }
 
-    /// Drops the current reservation and the waiting requests for which `keep` returns false.
+    /// Keeps only the reservation and the waiting requests for which `keep` returns true.
     pub fn retain(&mut self, keep: impl Fn(&ReservationRequest<A>) -> bool) {
         self.current.take_if(|(reservation, _)| !keep(reservation));
         self.waiting.retain(keep);

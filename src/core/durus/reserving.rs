@@ -4,9 +4,9 @@
 
 use super::close::CloseReason;
 use super::commands::TOUCHED_ALONG_BYTES_MAX;
-use super::node::{SessionAction, View};
+use super::node::{CommittedStateView, SessionAction};
 use super::requests::RequestToMaster;
-use super::session::{CommandAwaitingState, WaitState};
+use super::session::{CommandAwaitingSeq, WaitState};
 use super::sessions::Sessions;
 use crate::mutants::{self, Mutant};
 use crate::types::{ConnId, Now, Seq};
@@ -17,7 +17,7 @@ impl Sessions {
         &mut self,
         conn: ConnId,
         now: Now,
-        view: &dyn View,
+        view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) -> Result<(), CloseReason> {
         self.release(conn, out);
@@ -32,9 +32,9 @@ impl Sessions {
             self.sync_after_commits(conn, now, out);
         } else if !is_strict && session.fresh && view.allows_local_sync() {
             self.local_syncs += 1;
-            return self.answer_reading(conn, CommandAwaitingState::Sync, now, view, out);
+            return self.answer_reading(conn, CommandAwaitingSeq::Sync, now, view, out);
         } else {
-            self.sync(conn, CommandAwaitingState::Sync, now, out);
+            self.sync(conn, CommandAwaitingSeq::Sync, now, out);
         }
         Ok(())
     }
@@ -54,7 +54,7 @@ impl Sessions {
         &mut self,
         conn: ConnId,
         now: Now,
-        view: &dyn View,
+        view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) -> Result<(), CloseReason> {
         let session = self.sessions.get_mut(&conn).expect("an open session");
@@ -70,13 +70,13 @@ impl Sessions {
         &mut self,
         conn: ConnId,
         now: Now,
-        view: &dyn View,
+        view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) -> Result<(), CloseReason> {
         let session = self.sessions.get_mut(&conn).expect("an open session");
         let needs_one = session.reservations > 0 || session.attempts.is_starving();
         if !needs_one || session.reservation.is_some() {
-            return self.read(conn, CommandAwaitingState::Commit, now, view, out);
+            return self.read(conn, CommandAwaitingSeq::Commit, now, view, out);
         }
         session.reservations = session.reservations.saturating_sub(1);
         self.reserve(conn, false, now, out);
@@ -107,7 +107,7 @@ impl Sessions {
         id: u64,
         seq: Seq,
         now: Now,
-        view: &dyn View,
+        view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) {
         let Some(conn) = self.requests.get(&id).copied() else { return };
@@ -126,7 +126,7 @@ impl Sessions {
         if then_syncs {
             // The client will load objects, so the changes must be visible.
             session.retry_after = session.retry_after.max(seq);
-            self.sync(conn, CommandAwaitingState::Sync, now, out);
+            self.sync(conn, CommandAwaitingSeq::Sync, now, out);
             return self.retime(conn);
         }
         session.waiting = Some(WaitState::InFile(seq));
@@ -149,7 +149,12 @@ impl Sessions {
 
     /// Answers `C` for sessions that have their reservation, if this node's file now contains all that the client must
     /// be told.
-    pub fn wake_file(&mut self, now: Now, view: &dyn View, out: &mut Vec<SessionAction>) {
+    pub fn wake_file(
+        &mut self,
+        now: Now,
+        view: &dyn CommittedStateView,
+        out: &mut Vec<SessionAction>,
+    ) {
         let tip = view.tip();
         while let Some((seq, conn)) = self.in_file.first().copied() {
             if seq > tip {
@@ -164,12 +169,12 @@ impl Sessions {
         &mut self,
         conn: ConnId,
         now: Now,
-        view: &dyn View,
+        view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) {
         let session = self.sessions.get_mut(&conn).expect("a waiting session exists");
         session.waiting = None;
-        let done = self.answer_reading(conn, CommandAwaitingState::Commit, now, view, out);
+        let done = self.answer_reading(conn, CommandAwaitingSeq::Commit, now, view, out);
         self.continue_session(conn, done, now, view, out);
     }
 
@@ -197,9 +202,9 @@ impl Sessions {
         };
         self.release(conn, out);
         if then_syncs {
-            self.sync(conn, CommandAwaitingState::Sync, now, out);
+            self.sync(conn, CommandAwaitingSeq::Sync, now, out);
         } else {
-            self.wait(conn, WaitState::Visible(Seq(0), CommandAwaitingState::Commit), now);
+            self.wait(conn, WaitState::Visible(Seq(0), CommandAwaitingSeq::Commit), now);
             self.visible.insert((Seq(0), conn));
         }
         self.retime(conn);

@@ -7,8 +7,8 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use super::invalidations::{ChangeLog, SessionInvalidations};
-use super::limits::Access;
-use super::node::{SessionAction, View};
+use super::limits::ListenerPolicy;
+use super::node::{CommittedStateView, SessionAction};
 use super::saved_waits::unexecuted;
 use super::session::Session;
 use super::sessions::{CommittedSeqWaiter, Sessions};
@@ -112,7 +112,7 @@ impl Sessions {
         self.log = ChangeLog::restore(saved.log);
         self.last_id = if mutants::broken(Mutant::CommitIdsBeginAgain) { 0 } else { saved.last_id };
         for stored in saved.sessions {
-            let mut session = Session::new(Access::default(), Now::default(), &self.log);
+            let mut session = Session::new(ListenerPolicy::default(), Now::default(), &self.log);
             session.buffer.extend_from_slice(&stored.buffer);
             session.invalid = SessionInvalidations::restore(stored.invalid, &self.log);
             session.pool = UnusedOids::restore(stored.pool);
@@ -131,10 +131,10 @@ impl Sessions {
     pub fn reopened(
         &mut self,
         conn: ConnId,
-        access: Access,
+        access: ListenerPolicy,
         sent: &[u8],
         now: Now,
-        view: &dyn View,
+        view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) {
         let session = self.sessions.get_mut(&conn).expect("an open session");

@@ -13,7 +13,7 @@ use super::commands::TOUCHED_ALONG_BYTES_MAX;
 use super::node::SessionAction;
 use super::read_ahead;
 use super::requests::RequestToMaster;
-use super::session::{BulkLoadProgress, CommandAwaitingState, CommitInFlight, WaitState};
+use super::session::{BulkLoadProgress, CommandAwaitingSeq, CommitInFlight, WaitState};
 use super::sessions::Sessions;
 use crate::types::{ConnId, Generation, Now, Oid, Seq};
 
@@ -49,19 +49,19 @@ enum SavedWaitingCommand {
 pub(super) fn unexecuted(waiting: Option<&WaitState>) -> Vec<u8> {
     let reading = match waiting {
         Some(WaitState::Sync(reading) | WaitState::Visible(_, reading)) => reading,
-        Some(WaitState::FirstRoot { .. }) => &CommandAwaitingState::FirstRoot,
+        Some(WaitState::FirstRoot { .. }) => &CommandAwaitingSeq::FirstRoot,
         _ => return Vec::new(),
     };
     let load = |oid: Oid| [&b"L"[..], &oid.0.to_be_bytes()].concat();
     match reading {
-        CommandAwaitingState::Load(oid) => load(*oid),
-        CommandAwaitingState::FirstRoot => load(Oid::ROOT),
-        CommandAwaitingState::Bulk(oids) => {
+        CommandAwaitingSeq::Load(oid) => load(*oid),
+        CommandAwaitingSeq::FirstRoot => load(Oid::ROOT),
+        CommandAwaitingSeq::Bulk(oids) => {
             let head = b"B".iter().copied().chain((oids.len() as u32).to_be_bytes());
             head.chain(oids.iter().flat_map(|oid| oid.0.to_be_bytes())).collect()
         }
-        CommandAwaitingState::Sync => b"S".to_vec(),
-        CommandAwaitingState::Commit => b"C".to_vec(),
+        CommandAwaitingSeq::Sync => b"S".to_vec(),
+        CommandAwaitingSeq::Commit => b"C".to_vec(),
     }
 }
 

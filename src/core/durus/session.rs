@@ -10,7 +10,7 @@ use super::attempts::StarvationTracker;
 use super::close::CloseReason;
 use super::hints::SessionConflictHints;
 use super::invalidations::{ChangeLog, SessionInvalidations};
-use super::limits::{Access, Limits};
+use super::limits::{Limits, ListenerPolicy};
 use super::node::SessionAction;
 use super::stateless::is_stateless;
 use super::unused::UnusedOids;
@@ -20,7 +20,7 @@ use crate::{milestones, shelf};
 
 /// The command that a session executes once the seq that it waits for is visible on this node.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum CommandAwaitingState {
+pub(super) enum CommandAwaitingSeq {
     Load(Oid),
     /// Load the root, for a client that has waited until there is one.
     FirstRoot,
@@ -50,9 +50,9 @@ pub(super) struct CommitInFlight {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum WaitState {
     /// The answer to a sync request: the committed position.
-    Sync(CommandAwaitingState),
+    Sync(CommandAwaitingSeq),
     /// This seq must become visible on this node.
-    Visible(Seq, CommandAwaitingState),
+    Visible(Seq, CommandAwaitingSeq),
     /// The data of another session's commit; then this session's `C` is handled.
     CommitQueue,
     /// The reservation; then the session syncs, or answers `C`.
@@ -99,7 +99,7 @@ impl WaitState {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum CommandToRepeat {
     /// The whole command; nothing of it was answered.
-    All(CommandAwaitingState),
+    All(CommandAwaitingSeq),
     /// The rest of a load.
     Rest(BulkLoadProgress),
 }
@@ -147,7 +147,7 @@ impl WorkBudgetUsed {
 /// The state of one client connection.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Session {
-    pub access: Access,
+    pub access: ListenerPolicy,
     pub buffer: BytesMut,
     /// When the client last sent something, or the session last answered or continued.
     pub last_input: Now,
@@ -230,7 +230,7 @@ const RESERVATIONS_MAX: u32 = 64;
 const OIDS_ADDED_MAX: u64 = 1 << 16;
 
 impl Session {
-    pub fn new(access: Access, now: Now, log: &ChangeLog) -> Session {
+    pub fn new(access: ListenerPolicy, now: Now, log: &ChangeLog) -> Session {
         Session {
             access,
             buffer: BytesMut::new(),

@@ -44,11 +44,11 @@ use super::close::CloseReason;
 use super::commit_queue::CommitTurnQueue;
 use super::hints::DelayedSync;
 use super::invalidations::ChangeLog;
-use super::limits::{Access, Limits};
+use super::limits::{Limits, ListenerPolicy};
 use super::node::SessionAction;
 use super::requests::RequestToMaster;
 use super::session::{CommitInFlight, Session, WaitState};
-use super::still_cached::{CacheSurvey, RemovedOidsStillCached};
+use super::still_cached::{RemovedOidCacheScan, RemovedOidsStillCached};
 use crate::delays::{CONFLICT_SHOWN_MS, RESERVATION_WAIT_MS};
 use crate::mutants::{self, Mutant};
 use crate::types::{BootId, CommitId, ConnId, Generation, Now, Oid, Seq};
@@ -79,7 +79,7 @@ pub struct Sessions {
     pub(super) generations: BTreeMap<Generation, usize>,
     pub(super) announced: Generation,
     /// The search for removed objects that clients still have, and the result of the last one.
-    pub(super) survey: Option<CacheSurvey>,
+    pub(super) survey: Option<RemovedOidCacheScan>,
     pub(super) still_cached: Option<RemovedOidsStillCached>,
     pub(super) last_id: u64,
     /// The sessions whose requests are not answered yet, by request id. Syncs are in `rounds`.
@@ -164,7 +164,13 @@ impl Sessions {
     }
 
     /// Opens a session for a client that has connected. `conn` must not be reused.
-    pub fn opened(&mut self, conn: ConnId, access: Access, now: Now, out: &mut Vec<SessionAction>) {
+    pub fn opened(
+        &mut self,
+        conn: ConnId,
+        access: ListenerPolicy,
+        now: Now,
+        out: &mut Vec<SessionAction>,
+    ) {
         if self.live >= self.limits.clients_max {
             let limit = self.limits.clients_max as u64;
             let what = "one more connection".to_string();

@@ -32,7 +32,7 @@ pub struct RemovedOidsStillCached {
 
 /// A pass over all sessions, in the order of their numbers.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct CacheSurvey {
+pub(super) struct RemovedOidCacheScan {
     after: Option<ConnId>,
     oids: RoaringTreemap,
 }

@@ -26,7 +26,7 @@ pub struct Store {
     pub evicted: BTreeSet<Oid>,
 }
 
-impl View for Store {
+impl CommittedStateView for Store {
     fn load(&self, oid: Oid) -> Result<Option<Bytes>, ReadError> {
         if oid == Oid(666) {
             return Err(ReadError::Failed("bad sector".to_string()));

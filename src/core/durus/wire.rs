@@ -9,7 +9,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use super::close::{CloseReason, Malformed};
+use super::close::{CloseReason, MalformedCommitError};
 use super::limits::Limits;
 use crate::types::Oid;
 use crate::{shelf, work};
@@ -157,7 +157,7 @@ pub fn split_records(data: &Bytes, limits: &Limits) -> Result<Vec<(Oid, Bytes)>,
             });
         }
         if !seen.insert(oid.0) {
-            return Err(CloseReason::Malformed(Malformed::Twice(oid)));
+            return Err(CloseReason::Malformed(MalformedCommitError::Twice(oid)));
         }
         records.push((oid, record));
         at = next;
@@ -167,17 +167,17 @@ pub fn split_records(data: &Bytes, limits: &Limits) -> Result<Vec<(Oid, Bytes)>,
 }
 
 /// The record whose length field is at offset `at`, and the offset of the next one.
-fn split_record(data: &Bytes, at: usize) -> Result<(Oid, Bytes, usize), Malformed> {
+fn split_record(data: &Bytes, at: usize) -> Result<(Oid, Bytes, usize), MalformedCommitError> {
     let header = at + 12;
-    let len = be32(&data[at..]).ok_or(Malformed::Header(at))?;
-    let oid = data.get(at + 4..).and_then(be64).map(Oid).ok_or(Malformed::Header(at))?;
+    let len = be32(&data[at..]).ok_or(MalformedCommitError::Header(at))?;
+    let oid = data.get(at + 4..).and_then(be64).map(Oid).ok_or(MalformedCommitError::Header(at))?;
     let left = data.len() - at - 4;
     if len < 8 || len as usize > left {
-        return Err(Malformed::Length { at, len, left });
+        return Err(MalformedCommitError::Length { at, len, left });
     }
     let next = at + 4 + len as usize;
     let record = data.slice(header..next);
-    shelf::check_record(oid, &record).map_err(|why| Malformed::Record { oid, why })?;
+    shelf::check_record(oid, &record).map_err(|why| MalformedCommitError::Record { oid, why })?;
     Ok((oid, record, next))
 }
 
@@ -296,7 +296,7 @@ mod tests {
         bytes
     }
 
-    fn split(bytes: &[u8]) -> Result<Vec<(Oid, Bytes)>, Malformed> {
+    fn split(bytes: &[u8]) -> Result<Vec<(Oid, Bytes)>, MalformedCommitError> {
         match split_records(&Bytes::copy_from_slice(bytes), &Limits::default()) {
             Ok(records) => Ok(records),
             Err(CloseReason::Malformed(why)) => Err(why),
@@ -324,7 +324,7 @@ mod tests {
             assert!(split(&good[..cut]).is_err(), "cut at {cut}");
         }
         let why = |bytes: &[u8]| match split(bytes) {
-            Err(Malformed::Record { why, .. }) => why,
+            Err(MalformedCommitError::Record { why, .. }) => why,
             other => panic!("{other:?}"),
         };
         assert_eq!(why(&sent(7, 8, 0, b"", b"")), RecordError::OtherOid(Oid(8)));
@@ -333,13 +333,13 @@ mod tests {
         assert_eq!(why(&sent(7, 7, 2, b"hi", b"1234")), RecordError::References);
         assert_eq!(why(&sent(u64::MAX, u64::MAX, 0, b"", b"")), RecordError::Reserved);
         assert_eq!(why(&sent(7, 7, 0, b"", &[0xff; 8])), RecordError::RefersToReserved);
-        assert_eq!(split(&[good.clone(), good].concat()), Err(Malformed::Twice(Oid(7))));
+        assert_eq!(split(&[good.clone(), good].concat()), Err(MalformedCommitError::Twice(Oid(7))));
         let mut short = 10u32.to_be_bytes().to_vec();
         short.extend(7u64.to_be_bytes());
         short.extend([0, 0]);
         assert_eq!(why(&short), RecordError::Short);
         let mut below = 7u32.to_be_bytes().to_vec();
         below.extend([0; 20]);
-        assert!(matches!(split(&below), Err(Malformed::Length { len: 7, .. })));
+        assert!(matches!(split(&below), Err(MalformedCommitError::Length { len: 7, .. })));
     }
 }

@@ -23,7 +23,7 @@ pub use super::promote::may_promote;
 use super::stalls::{self, StallFailoverState};
 pub use super::timing::Timing;
 pub use super::view::ControllerView;
-use crate::control::Phase;
+use crate::control::ElectionPhase;
 use crate::delays::{FENCE_AGAIN_MS, PROPOSE_AGAIN_MS, RetryTimer};
 use crate::mutants::{self, Mutant};
 use crate::plausible::EPOCH_AHEAD_MAX;
@@ -132,10 +132,10 @@ impl Controller {
             self.blocked = None;
         }
         match view.state.phase() {
-            Phase::None => self.bootstrap(view, &mut out),
-            Phase::Fencing { .. } => self.fencing(view, &mut out),
-            Phase::Elected { opened: false } => self.opening(view, &mut out),
-            Phase::Elected { opened: true } => {
+            ElectionPhase::None => self.bootstrap(view, &mut out),
+            ElectionPhase::Fencing { .. } => self.fencing(view, &mut out),
+            ElectionPhase::Elected { opened: false } => self.opening(view, &mut out),
+            ElectionPhase::Elected { opened: true } => {
                 self.watching(view, &mut out);
                 if out.is_empty() {
                     self.packing(view, &mut out);

@@ -28,7 +28,7 @@ mod damaged;
 
 use packmaster_proto::control::{Elect, GenerationRecord, Quarantine, Reason};
 
-use crate::control::{Fencing, State};
+use crate::control::{PendingElection, State};
 use crate::mutants::{self, Mutant};
 use crate::plausible::EPOCH_AHEAD_MAX;
 use crate::policy::eligible::{CandidateRank, best, is_meant_to_lead, position_counts};
@@ -99,7 +99,7 @@ struct QuorumProof {
 /// Decides about the election. With `all_in`, it does not wait for more reports.
 pub fn decide(
     state: &State,
-    fence: &Fencing,
+    fence: &PendingElection,
     reports: &BTreeMap<NodeId, VoterPositionReport>,
     all_in: bool,
 ) -> ElectionOutcome {
@@ -215,7 +215,11 @@ fn half_is_enough(
 }
 
 /// The data voters of the new epoch: those that the fence asks for, if one of them can be master.
-fn next_voters(state: &State, fence: &Fencing, counted: &CountedReports<'_>) -> Vec<NodeId> {
+fn next_voters(
+    state: &State,
+    fence: &PendingElection,
+    counted: &CountedReports<'_>,
+) -> Vec<NodeId> {
     let leads = |id: &NodeId| counted.get(id).is_some_and(|report| may_lead(state, *id, report));
     if fence.voters.iter().any(leads) { fence.voters.clone() } else { state.voters() }
 }
@@ -293,7 +297,7 @@ fn candidate(state: &State, node: NodeId, report: &VoterPositionReport) -> Candi
 /// The first election. All voters must report, because an imported file counts even if only one node has it.
 fn decide_first(
     state: &State,
-    fence: &Fencing,
+    fence: &PendingElection,
     counted: &BTreeMap<NodeId, &VoterPositionReport>,
 ) -> ElectionOutcome {
     if counted.len() < state.voters().len() {
@@ -370,7 +374,7 @@ fn two_histories(
 /// The next generation, if the fence was for its switch and a majority has it completely.
 fn agreed_switch(
     state: &State,
-    fence: &Fencing,
+    fence: &PendingElection,
     counted: &BTreeMap<NodeId, &VoterPositionReport>,
     voters: usize,
 ) -> Option<GenerationRecord> {
@@ -409,7 +413,11 @@ fn record_message(record: &crate::control::GenerationRecord) -> GenerationRecord
     }
 }
 
-fn has_next(report: &VoterPositionReport, fence: &Fencing, next: &GenerationRecord) -> bool {
+fn has_next(
+    report: &VoterPositionReport,
+    fence: &PendingElection,
+    next: &GenerationRecord,
+) -> bool {
     report.next.is_some_and(|(pack, number, base_hash)| {
         pack == fence.pack && number.0 == next.number && base_hash.0[..] == next.base_hash[..]
     })
@@ -418,7 +426,7 @@ fn has_next(report: &VoterPositionReport, fence: &Fencing, next: &GenerationReco
 #[expect(clippy::too_many_arguments, reason = "the fields of one command, named")]
 fn elect(
     state: &State,
-    fence: &Fencing,
+    fence: &PendingElection,
     winner: NodeId,
     report: &VoterPositionReport,
     generation: GenerationRecord,

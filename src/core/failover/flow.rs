@@ -83,7 +83,7 @@ pub type ReceivedPosition = (Seq, u64);
 
 /// What this node needs from a peer as its master.
 #[derive(Clone, Copy)]
-pub enum DataNeed {
+pub enum DataExpectedFromMaster {
     Nothing,
     /// The transactions after this position.
     DataAfter(ReceivedPosition),
@@ -92,9 +92,9 @@ pub enum DataNeed {
 }
 
 /// What this node knows of a peer that it has just heard.
-pub struct PeerObservation {
+pub struct LinkCheckInput {
     pub boot: u64,
-    pub need: DataNeed,
+    pub need: DataExpectedFromMaster,
     /// Some node suspects a link, or has clients that wait.
     pub is_in_doubt: bool,
 }
@@ -144,7 +144,7 @@ impl StallDetector {
     pub fn advance(
         &mut self,
         peer: NodeId,
-        observed: &PeerObservation,
+        observed: &LinkCheckInput,
         elapsed_ms: u64,
         limits: StallTimeouts,
         now: Now,
@@ -159,12 +159,12 @@ impl StallDetector {
             && !mutants::broken(Mutant::LinksNotProbed);
         link.probe_ms = link.probe_ms.map(|ms| ms + elapsed_ms).or(asks.then_some(0));
         link.behind = match (observed.need, link.behind) {
-            (DataNeed::Nothing, _) => None,
-            (DataNeed::AsBefore, behind) => behind,
-            (DataNeed::DataAfter(at), Some((before, ms))) if at == before => {
+            (DataExpectedFromMaster::Nothing, _) => None,
+            (DataExpectedFromMaster::AsBefore, behind) => behind,
+            (DataExpectedFromMaster::DataAfter(at), Some((before, ms))) if at == before => {
                 Some((at, ms + elapsed_ms))
             }
-            (DataNeed::DataAfter(at), _) => Some((at, 0)),
+            (DataExpectedFromMaster::DataAfter(at), _) => Some((at, 0)),
         };
         link.is_stalled = link.blocked_ms()
             >= if link.is_stalled { limits.suspected_ms } else { limits.stalled_ms };
@@ -224,8 +224,8 @@ mod tests {
     use super::*;
 
     const PEER: NodeId = NodeId(2);
-    const FINE: PeerObservation =
-        PeerObservation { boot: 7, need: DataNeed::Nothing, is_in_doubt: false };
+    const FINE: LinkCheckInput =
+        LinkCheckInput { boot: 7, need: DataExpectedFromMaster::Nothing, is_in_doubt: false };
 
     #[derive(Default)]
     struct Fixture {
@@ -235,7 +235,7 @@ mod tests {
 
     impl Fixture {
         /// Returns whether the link is stalled after this time, in which short messages arrive on all lanes.
-        fn is_stalled_after(&mut self, ms: u64, observed: &PeerObservation) -> bool {
+        fn is_stalled_after(&mut self, ms: u64, observed: &LinkCheckInput) -> bool {
             let limits = StallTimeouts::of(&Timing::default()).unwrap();
             for _ in 0..ms / 100 {
                 self.now.mono_us += 100_000;
@@ -251,12 +251,16 @@ mod tests {
     #[test]
     fn a_slave_that_gets_no_part_of_what_it_lacks_is_stalled_also_during_the_election() {
         let mut fixture = Fixture::default();
-        let lacks = |bytes| PeerObservation { need: DataNeed::DataAfter((Seq(9), bytes)), ..FINE };
+        let lacks = |bytes| LinkCheckInput {
+            need: DataExpectedFromMaster::DataAfter((Seq(9), bytes)),
+            ..FINE
+        };
         assert!((0..5).all(|bytes| !fixture.is_stalled_after(2000, &lacks(bytes))));
         assert!(fixture.is_stalled_after(1000, &lacks(4)));
-        assert!(
-            fixture.is_stalled_after(1000, &PeerObservation { need: DataNeed::AsBefore, ..FINE })
-        );
+        assert!(fixture.is_stalled_after(
+            1000,
+            &LinkCheckInput { need: DataExpectedFromMaster::AsBefore, ..FINE }
+        ));
         assert!(!fixture.is_stalled_after(100, &FINE));
     }
 
@@ -264,7 +268,7 @@ mod tests {
     fn a_link_stays_stalled_until_a_probe_arrives_or_the_peer_restarts() {
         for restarts in [false, true] {
             let mut fixture = Fixture::default();
-            assert!(!fixture.is_stalled_after(100, &PeerObservation { is_in_doubt: true, ..FINE }));
+            assert!(!fixture.is_stalled_after(100, &LinkCheckInput { is_in_doubt: true, ..FINE }));
             assert!(fixture.is_stalled_after(60_000, &FINE));
             if !restarts {
                 let probe = fixture.flow.take_probe(PEER, fixture.now).unwrap();
@@ -273,7 +277,7 @@ mod tests {
             assert!(
                 !fixture.is_stalled_after(
                     100,
-                    &PeerObservation { boot: 7 + u64::from(restarts), ..FINE }
+                    &LinkCheckInput { boot: 7 + u64::from(restarts), ..FINE }
                 )
             );
         }

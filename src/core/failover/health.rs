@@ -21,7 +21,7 @@ use crate::types::{BootId, Epoch, NodeId, Now};
 
 /// What this node has seen of one other member.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct ObservedPeer {
+pub struct PeerHealthRecord {
     pub connected: bool,
     /// When the peer's port last refused a connection, which means that its process is gone. None if the last attempt
     /// to connect was not refused.
@@ -41,7 +41,7 @@ pub struct ObservedPeer {
     overdue: bool,
 }
 
-impl ObservedPeer {
+impl PeerHealthRecord {
     /// Drops the heartbeat of an exited process when the peer's port accepts a connection. If the port was closed
     /// before, this is a new process, and what the old process reported need not be true of it.
     fn forget_ended_process(&mut self) {
@@ -54,7 +54,7 @@ impl ObservedPeer {
 /// What this node has seen of all other members.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct PeerHealthTable {
-    peers: BTreeMap<NodeId, ObservedPeer>,
+    peers: BTreeMap<NodeId, PeerHealthRecord>,
     own_delays: WorstDelay,
     watch: MasterSilenceWatch,
 }
@@ -70,7 +70,7 @@ pub enum PeerLiveness {
 impl PeerHealthTable {
     /// Creates the initial state, in which all peers count as heard from at `now`.
     pub fn new(peers: impl IntoIterator<Item = NodeId>, now: Now) -> PeerHealthTable {
-        let fresh = |id| (id, ObservedPeer { heard: now, ..ObservedPeer::default() });
+        let fresh = |id| (id, PeerHealthRecord { heard: now, ..PeerHealthRecord::default() });
         PeerHealthTable {
             peers: peers.into_iter().map(fresh).collect(),
             own_delays: WorstDelay::default(),
@@ -81,12 +81,12 @@ impl PeerHealthTable {
     /// Updates the list of peers after the members have changed.
     pub fn set_peers(&mut self, peers: impl IntoIterator<Item = NodeId>, now: Now) {
         let mut known = std::mem::take(&mut self.peers);
-        let fresh = || ObservedPeer { heard: now, ..ObservedPeer::default() };
+        let fresh = || PeerHealthRecord { heard: now, ..PeerHealthRecord::default() };
         let with = |id| (id, known.remove(&id).unwrap_or_else(fresh));
         self.peers = peers.into_iter().map(with).collect();
     }
 
-    pub fn peer(&self, id: NodeId) -> Option<&ObservedPeer> {
+    pub fn peer(&self, id: NodeId) -> Option<&PeerHealthRecord> {
         self.peers.get(&id)
     }
 
@@ -210,7 +210,8 @@ impl PeerHealthTable {
 
     /// Whether this heartbeat shows that the master of `epoch`, which had another boot, runs as a new process.
     pub fn shows_restart(&self, id: NodeId, beat: &Beat, epoch: Epoch, timing: &Timing) -> bool {
-        let keeps_sending = |peer: &ObservedPeer| peer.processes.keeps_sending(beat.boot, timing);
+        let keeps_sending =
+            |peer: &PeerHealthRecord| peer.processes.keeps_sending(beat.boot, timing);
         succeeds_master(beat, epoch)
             || self.peers.get(&id).is_some_and(keeps_sending)
             || mutants::broken(Mutant::LateBeatBelieved)
@@ -267,7 +268,7 @@ impl PeerHealthTable {
     /// Records that the peer's port has accepted an unusable connection. Returns true if the peer was connected, or
     /// counted as refusing connections.
     pub fn on_unusable(&mut self, id: NodeId, now: Now) -> bool {
-        self.peers.get_mut(&id).into_iter().for_each(ObservedPeer::forget_ended_process);
+        self.peers.get_mut(&id).into_iter().for_each(PeerHealthRecord::forget_ended_process);
         let news = self.on_down(id, false, now);
         if let Some(peer) = self.peers.get_mut(&id) {
             peer.unreachable = false;
@@ -288,7 +289,7 @@ impl PeerHealthTable {
 
     /// How this node sees each peer, for its heartbeats.
     pub fn views(&self, now: Now) -> Vec<PeerView> {
-        let view = |(id, peer): (&NodeId, &ObservedPeer)| PeerView {
+        let view = |(id, peer): (&NodeId, &PeerHealthRecord)| PeerView {
             node: id.0,
             refused: peer.refused.is_some(),
             silent_ms: now.since_ms(peer.heard),

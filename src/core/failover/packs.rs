@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::controller::{Controller, ControllerAction, ControllerView, name};
 use crate::control::PackObstacle;
-use crate::control::{LastPackEnd, Member, Pack, Phase, Refusal, Role, Settings};
+use crate::control::{ElectionPhase, LastPackEnd, Member, Pack, Refusal, Role, Settings};
 use crate::delays::{BUILDER_PATIENCE_MS, PACK_TURN_AGAIN_MS, RetryTimer};
 use crate::policy::{disk_space, eligible};
 use crate::replication::quorum::majority;
@@ -43,7 +43,7 @@ pub(super) struct PackScheduler {
 struct ActivePackSchedule {
     /// The pack; None if there is none.
     of: Option<PackId>,
-    turns: BTreeMap<NodeId, BuildTurn>,
+    turns: BTreeMap<NodeId, NodeBuildProgress>,
     majority_ready: Option<Now>,
     /// Since when no remaining node has been able to build, although too few nodes are ready.
     nobody_left: Option<Now>,
@@ -56,7 +56,7 @@ struct ActivePackSchedule {
 
 /// One node's turn to build the base: when the leader last told it to build, and its last progress.
 #[derive(Debug, Serialize, Deserialize)]
-struct BuildTurn {
+struct NodeBuildProgress {
     told: RetryTimer,
     /// The last progress of the node, and when it was made.
     at: (String, u64),
@@ -89,7 +89,8 @@ impl ActivePackSchedule {
 
     /// Whether the node has made progress within `straggler_ms`. Also true if it has not had its turn yet.
     fn makes_progress(&self, view: &ControllerView<'_>, node: NodeId) -> bool {
-        let stands = |turn: &BuildTurn| view.now.since_ms(turn.since) >= view.timing.straggler_ms;
+        let stands =
+            |turn: &NodeBuildProgress| view.now.since_ms(turn.since) >= view.timing.straggler_ms;
         !self.turns.get(&node).is_some_and(stands)
     }
 }
@@ -313,7 +314,7 @@ impl Controller {
         out: &mut Vec<ControllerAction>,
     ) -> bool {
         let now = view.now;
-        let turn = self.packs.running.turns.entry(node).or_insert_with(|| BuildTurn {
+        let turn = self.packs.running.turns.entry(node).or_insert_with(|| NodeBuildProgress {
             told: RetryTimer::default(),
             at: progress(view, pack, node),
             since: now,
@@ -538,7 +539,7 @@ fn waits(view: &ControllerView<'_>, pack: &Pack, id: NodeId) -> bool {
 /// Checks whether a pack can begin now.
 pub fn preflight(view: &ControllerView<'_>) -> Result<(), Refusal> {
     let state = view.state;
-    if !matches!(state.phase(), Phase::Elected { opened: true, .. }) {
+    if !matches!(state.phase(), ElectionPhase::Elected { opened: true, .. }) {
         return Err("no master is serving; see `packmaster ctl status`".into());
     }
     if state.restoring().is_some() {

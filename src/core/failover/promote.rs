@@ -1,7 +1,7 @@
 //! Decides whether an administrator may make a node the master.
 
 use super::view::ControllerView;
-use crate::control::{Phase, Refusal, Role};
+use crate::control::{ElectionPhase, Refusal, Role};
 use crate::policy::eligible::{EligibilityFacts, eligible, undrained};
 use crate::types::NodeId;
 
@@ -11,11 +11,11 @@ pub fn may_promote(view: &ControllerView<'_>, target: NodeId, force: bool) -> Re
         return Err(format!("node {target} is not a member").into());
     };
     match view.state.phase() {
-        Phase::Fencing { .. } => {
+        ElectionPhase::Fencing { .. } => {
             return Err("an election is in progress; try again in a second".into());
         }
-        Phase::None => return Err("the cluster has not had its first election yet".into()),
-        Phase::Elected { .. } => {}
+        ElectionPhase::None => return Err("the cluster has not had its first election yet".into()),
+        ElectionPhase::Elected { .. } => {}
     }
     if view.state.master().is_some_and(|(master, _)| master == target) && view.state.is_open() {
         return Err(format!("{} is already the master", member.name).into());

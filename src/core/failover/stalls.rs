@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::controller::{Controller, ControllerAction, ControllerView, name};
 use super::flow::StallTimeouts;
-use crate::control::{Fencing, Settings};
+use crate::control::{PendingElection, Settings};
 use crate::mutants::{self, Mutant};
 use crate::policy::eligible::{EligibilityFacts, eligible};
 use crate::policy::quorums::reports_needed;
@@ -134,7 +134,7 @@ fn can_others_work(view: &ControllerView<'_>, master: NodeId) -> bool {
 }
 
 /// The voters whose reports this election does without: those that are cut off, if enough others are left.
-pub(super) fn left_out(view: &ControllerView<'_>, fence: &Fencing) -> Vec<NodeId> {
+pub(super) fn left_out(view: &ControllerView<'_>, fence: &PendingElection) -> Vec<NodeId> {
     // With durability `local`, only the old master may have all that was acknowledged.
     let old_master = view.state.mastership().map(|elected| elected.master);
     let is_needed = |id: NodeId| {

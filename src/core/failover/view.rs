@@ -6,7 +6,7 @@ use super::health::{PeerHealthTable, PeerLiveness};
 use super::timing::Timing;
 use crate::control::State;
 use crate::policy::eligible::{CandidateRank, is_meant_to_lead, is_ready};
-use crate::policy::links::Links;
+use crate::policy::links::MemberConnectivity;
 use crate::types::{NodeId, Now};
 
 /// Everything that a decision depends on.
@@ -38,7 +38,7 @@ impl ControllerView<'_> {
         self.peer_status(id) == PeerLiveness::Alive && self.beat(id).is_some()
     }
 
-    pub(super) fn links<'a>(&'a self) -> Links<impl Fn(NodeId) -> Option<&'a Beat>> {
+    pub(super) fn links<'a>(&'a self) -> MemberConnectivity<impl Fn(NodeId) -> Option<&'a Beat>> {
         let silence_ms = self.timing.silence_ms;
         let beat = move |id| {
             if id == self.me {
@@ -47,7 +47,7 @@ impl ControllerView<'_> {
                 self.health.recent_heartbeat(id, silence_ms, self.now)
             }
         };
-        Links { beat, silence_ms }
+        MemberConnectivity { beat, silence_ms }
     }
 
     /// The voters of which a master needs a majority in the long run. With a witness it can do without a slave.

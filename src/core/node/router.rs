@@ -17,14 +17,14 @@ use packmaster_proto::proxy::{LinkMessage, link_message};
 use serde::{Deserialize, Serialize};
 
 use self::heartbeat::{full_heartbeat, own_heartbeat};
-use super::handlers::clients::Clients;
+use super::handlers::clients::DurusClientHandler;
 use super::handlers::file_check::FilePresenceChecker;
 use super::handlers::generations;
-use super::handlers::generations::Generations;
+use super::handlers::generations::GenerationHandler;
 use super::handlers::indexer::{Indexer, ScrubFindings};
 use super::handlers::leader::ControllerRunner;
 use super::handlers::proxies::ConnectedProxies;
-use super::handlers::reconstruct::Reconstruction;
+use super::handlers::reconstruct::FileReconstructor;
 use super::handlers::repair::BlockRepair;
 use super::handlers::role::Role;
 use super::handlers::scrub::ScrubScheduler;
@@ -41,7 +41,7 @@ use crate::pack::{JobError, JobOutcome};
 use crate::replication::quorum::Durability;
 use crate::replication::requests;
 use crate::storage::DiskError;
-use crate::storage::task::TaskDone;
+use crate::storage::task::DiskTaskResult;
 use crate::types::{Generation, LinkId, NodeId, Now};
 use crate::work::{self, StepCostCounters};
 
@@ -57,17 +57,17 @@ pub struct Core {
     /// The work of the last step.
     pub(super) work: StepCostCounters,
     pub(super) role: Role,
-    pub(super) clients: Clients,
+    pub(super) clients: DurusClientHandler,
     pub(super) proxies: ConnectedProxies,
-    pub(super) generations: Generations,
+    pub(super) generations: GenerationHandler,
     pub(super) repair: BlockRepair,
-    pub(super) reconstruction: Reconstruction,
+    pub(super) reconstruction: FileReconstructor,
     pub(super) scrub: ScrubScheduler,
     pub(super) indexer: Indexer,
     pub(super) file_checker: FilePresenceChecker,
     pub(super) leader: ControllerRunner,
     pub(super) heartbeats: heartbeats::HeartbeatSender,
-    pub(super) admin: admin::Admin,
+    pub(super) admin: admin::AdminRequestHandler,
     pub(super) copies: copies::FileCopyServer,
 }
 
@@ -373,12 +373,12 @@ impl Core {
         cx.answer_request(request, reply);
     }
 
-    pub(super) fn on_disk_done(&mut self, task: u64, result: Result<TaskDone, DiskError>) {
+    pub(super) fn on_disk_done(&mut self, task: u64, result: Result<DiskTaskResult, DiskError>) {
         let cx = &mut self.cx;
         let Some(purpose) = local_file::end_task(task, cx) else { return };
         let done = match result {
             Ok(done) => done,
-            Err(_) if mutants::broken(Mutant::FailedSyncIgnored) => TaskDone::Nothing,
+            Err(_) if mutants::broken(Mutant::FailedSyncIgnored) => DiskTaskResult::Nothing,
             Err(error) => return stop::on_disk_failed(&error, cx),
         };
         match purpose {
@@ -401,7 +401,7 @@ impl Core {
             DiskTaskPurpose::Repair => self.repair.on_blocks_written(task, done, cx),
             DiskTaskPurpose::Reconstruct => self.reconstruction.on_written(task, done, cx),
             DiskTaskPurpose::Names => {
-                if let TaskDone::Looked(looked) = done {
+                if let DiskTaskResult::Looked(looked) = done {
                     self.file_checker.on_checked(looked, cx);
                 }
             }

@@ -48,8 +48,8 @@ use slog::o;
 use self::votes::RecoveredVotingState;
 use crate::control::{Member, Role as MemberRole, Settings, State};
 use crate::durus::CommitChecker;
-use crate::node::handlers::clients::Clients;
-use crate::node::handlers::generations::Generations;
+use crate::node::handlers::clients::DurusClientHandler;
+use crate::node::handlers::generations::GenerationHandler;
 use crate::node::handlers::leader::ControllerRunner;
 use crate::node::handlers::role::Role;
 use crate::node::handlers::{admin, copies, heartbeats};
@@ -59,7 +59,7 @@ use crate::node::state::{
     Consensus, Context, LocalFile, Peers, Setup, UnreportedCutTails, Voter, cut_before,
 };
 use crate::raft::{Driver, DriverError, RaftLog, RaftLogError};
-use crate::shelf::{self, Hashing, Shelf, ShelfError};
+use crate::shelf::{self, IncrementalSha1, Shelf, ShelfError};
 use crate::storage::promise::PromiseError;
 use crate::storage::synced::{self, SyncedPosition};
 use crate::storage::task::CURRENT;
@@ -154,7 +154,7 @@ pub fn start(setup: Setup, now: Now) -> Result<(Core, RaftLog), StartError> {
 pub fn start_with(
     setup: Setup,
     verified: Option<Shelf>,
-    hashing: Box<dyn Hashing>,
+    hashing: Box<dyn IncrementalSha1>,
     now: Now,
 ) -> Result<(Core, RaftLog), StartError> {
     let log = setup.log.new(o!("node" => setup.id.0));
@@ -200,7 +200,7 @@ fn open_data(
     votes: &RecoveredVotingState,
     promised: Epoch,
     verified: Option<Shelf>,
-    hashing: Box<dyn Hashing>,
+    hashing: Box<dyn IncrementalSha1>,
     now: Now,
     log: &slog::Logger,
 ) -> Result<OpenedDataFile, StartError> {
@@ -256,17 +256,17 @@ fn assemble(
     Ok(Core {
         work: StepCostCounters::default(),
         role: Role::None,
-        clients: Clients::new(&setup, &shelf),
-        generations: Generations::default(),
+        clients: DurusClientHandler::new(&setup, &shelf),
+        generations: GenerationHandler::default(),
         repair: repair::BlockRepair::default(),
-        reconstruction: reconstruct::Reconstruction::new(set_aside::read(&*setup.disk)?),
+        reconstruction: reconstruct::FileReconstructor::new(set_aside::read(&*setup.disk)?),
         scrub,
         indexer: indexer::Indexer::new(&shelf),
         file_checker: file_check::FilePresenceChecker::begin_at(now),
         has_more_work: false,
         leader: ControllerRunner::default(),
         heartbeats: heartbeats::HeartbeatSender::default(),
-        admin: admin::Admin::default(),
+        admin: admin::AdminRequestHandler::default(),
         proxies: Default::default(),
         copies: copies::FileCopyServer::default(),
         cx: Context {

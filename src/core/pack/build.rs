@@ -15,14 +15,15 @@ use sha1::{Digest, Sha1};
 
 use super::blocks::BlockHasher;
 use super::output::PackOutputWriter;
-use super::walk::{HistoryScan, IndexedRecordReader, ReachabilityWalk};
+use super::walk::{IndexBuildingScan, IndexedRecordReader, ReachabilityWalk};
 use super::{
-    FinishedBase, JobError, JobOutcome, JobStepResult, Mark, MarkResult, STEP_BYTES, STEP_OBJECTS,
-    between,
+    FinishedBase, JobError, JobOutcome, JobStepResult, MarkJob, MarkResult, STEP_BYTES,
+    STEP_OBJECTS, between,
 };
 use crate::mutants::{self, Mutant};
 use crate::shelf::{
-    self, DamageMap, Kind, MapShape, OidMap, PREFIX, Reader, SealInfo, SlotValueGenerator, TxMeta,
+    self, DamageMap, OffsetMapLayout, OidMap, PREFIX, Reader, SealInfo, SlotValueGenerator,
+    TransactionKind, TxMeta,
 };
 use crate::storage::Disk;
 use crate::types::{Chain, CommitId, Generation, Oid, Seq, Tip};
@@ -34,7 +35,7 @@ const LENGTH_AT: u64 = 8;
 const RECORDS_AT: u64 = 16;
 
 /// The job that writes the base of `generation` at (P, F) into the file `to`.
-pub struct Build {
+pub struct BuildBaseJob {
     generation: Generation,
     to: String,
     /// Size of the blocks to hash, in bytes; None: they are not hashed.
@@ -58,12 +59,12 @@ pub struct RestoreBuildParams {
     pub time_us: u64,
 }
 
-/// The stage that a [`Build`] is in, with the working state of that stage.
+/// The stage that a [`BuildBaseJob`] is in, with the working state of that stage.
 enum BuildStage {
     /// For a file to which nothing is written: opens it, and then reads all of it.
     Start(String),
-    Read(Box<HistoryScan>),
-    Mark(Mark),
+    Read(Box<IndexBuildingScan>),
+    Mark(MarkJob),
     /// Writes the objects that the root reaches as of F.
     Walk(Box<BaseWriter>, ReachabilityWalk),
     /// Writes the other kept objects, ascending.
@@ -71,7 +72,7 @@ enum BuildStage {
     Map {
         base: Box<BaseWriter>,
         stitch: SlotValueGenerator,
-        shape: MapShape,
+        shape: OffsetMapLayout,
         slot: u64,
     },
     Hash {
@@ -93,7 +94,7 @@ struct BaseReadBackHasher {
 
 /// A base while it is written: the source of its records, the output file, and the new offsets.
 struct BaseWriter {
-    history: Box<HistoryScan>,
+    history: Box<IndexBuildingScan>,
     records: IndexedRecordReader,
     /// None: only objects that the root reaches are kept.
     kept: Option<RoaringTreemap>,
@@ -103,11 +104,19 @@ struct BaseWriter {
     index: OidMap,
 }
 
-impl Build {
+impl BuildBaseJob {
     /// Builds the base from `file`, which must contain all transactions up to `f`.
-    pub fn new(file: String, generation: Generation, p: Seq, f: Seq, to: String) -> Build {
-        let stage = BuildStage::Mark(Mark::between(file, p, f));
-        Build { generation, to, block_bytes: None, read: 0, has_seal: true, past: None, stage }
+    pub fn new(file: String, generation: Generation, p: Seq, f: Seq, to: String) -> BuildBaseJob {
+        let stage = BuildStage::Mark(MarkJob::between(file, p, f));
+        BuildBaseJob {
+            generation,
+            to,
+            block_bytes: None,
+            read: 0,
+            has_seal: true,
+            past: None,
+            stage,
+        }
     }
 
     /// Builds the base of a restore: the objects that the root reaches in an earlier state of `file`.
@@ -116,29 +125,29 @@ impl Build {
         generation: Generation,
         past: RestoreBuildParams,
         to: String,
-    ) -> Build {
-        Build { generation, past: Some(past), ..Build::whole(file, to) }
+    ) -> BuildBaseJob {
+        BuildBaseJob { generation, past: Some(past), ..BuildBaseJob::whole(file, to) }
     }
 
     /// Makes the build skip damaged blocks. The damage map must be valid at P.
-    pub(crate) fn around(self, damage_map: Option<Arc<DamageMap>>) -> Build {
+    pub(crate) fn around(self, damage_map: Option<Arc<DamageMap>>) -> BuildBaseJob {
         match self.stage {
             BuildStage::Mark(mark) => {
-                Build { stage: BuildStage::Mark(mark.around(damage_map)), ..self }
+                BuildBaseJob { stage: BuildStage::Mark(mark.around(damage_map)), ..self }
             }
             _ => self,
         }
     }
 
     /// Also hashes the blocks of the base.
-    pub fn with_blocks(self, block_bytes: u64) -> Build {
-        Build { block_bytes: Some(block_bytes), ..self }
+    pub fn with_blocks(self, block_bytes: u64) -> BuildBaseJob {
+        BuildBaseJob { block_bytes: Some(block_bytes), ..self }
     }
 
     /// Builds the base from all of `file`, to which nothing is written. It may be a plain file of stock Durus. The new
     /// generation is the next one. Only objects that the root reaches are kept, so one walk is enough.
-    pub fn whole(file: String, to: String) -> Build {
-        Build {
+    pub fn whole(file: String, to: String) -> BuildBaseJob {
+        BuildBaseJob {
             generation: Generation(0),
             to,
             block_bytes: None,
@@ -151,8 +160,8 @@ impl Build {
 
     /// Like `whole`, but writes a plain file, byte for byte as stock Durus 4.3 packs. The base hash covers the whole
     /// file.
-    pub fn plain(file: String, to: String) -> Build {
-        Build { has_seal: false, ..Build::whole(file, to) }
+    pub fn plain(file: String, to: String) -> BuildBaseJob {
+        BuildBaseJob { has_seal: false, ..BuildBaseJob::whole(file, to) }
     }
 
     /// Bytes read and written so far.
@@ -176,7 +185,7 @@ impl Build {
         let permille = match std::mem::replace(&mut self.stage, BuildStage::Over) {
             BuildStage::Start(file) => {
                 let until = self.past.and_then(|past| past.state).map(|(seq, _)| seq);
-                let mut history = HistoryScan::new(disk, &file, until)?;
+                let mut history = IndexBuildingScan::new(disk, &file, until)?;
                 history.takes_foreign = self.past.is_some() && until.is_none();
                 self.stage = BuildStage::Read(Box::new(history));
                 0
@@ -212,7 +221,11 @@ impl Build {
         }
     }
 
-    fn read(&mut self, mut history: Box<HistoryScan>, disk: &dyn Disk) -> Result<u32, JobError> {
+    fn read(
+        &mut self,
+        mut history: Box<IndexBuildingScan>,
+        disk: &dyn Disk,
+    ) -> Result<u32, JobError> {
         if !history.step()? {
             let (part, whole) = history.position();
             self.stage = BuildStage::Read(history);
@@ -243,7 +256,7 @@ impl Build {
         self.stage = BuildStage::Walk(Box::new(base), walk);
     }
 
-    fn mark(&mut self, mut mark: Mark, disk: &dyn Disk) -> Result<u32, JobError> {
+    fn mark(&mut self, mut mark: MarkJob, disk: &dyn Disk) -> Result<u32, JobError> {
         match mark.step(disk)? {
             JobStepResult::Done(JobOutcome::Marked(marked)) => {
                 let MarkResult { kept, dead, history, .. } = marked;
@@ -309,7 +322,7 @@ impl Build {
     fn begin_map(&mut self, mut base: Box<BaseWriter>) -> Result<(), JobError> {
         let start = base.out.end();
         let last = base.index.last();
-        let shape = MapShape::new(start, last).filter(|shape| shape.slots <= MAP_SLOTS_MAX);
+        let shape = OffsetMapLayout::new(start, last).filter(|shape| shape.slots <= MAP_SLOTS_MAX);
         let Some(shape) = shape else {
             let name = base.history.file.name().to_owned();
             return Err(JobError::MapTooLarge { name, oid: last.unwrap_or_default() });
@@ -324,7 +337,7 @@ impl Build {
         &mut self,
         mut base: Box<BaseWriter>,
         mut stitch: SlotValueGenerator,
-        shape: MapShape,
+        shape: OffsetMapLayout,
         mut slot: u64,
     ) -> Result<u32, JobError> {
         let until = shape.slots.min(slot + STEP_BYTES / shape.width);
@@ -391,7 +404,7 @@ impl Build {
 
 impl BaseWriter {
     fn begin(
-        history: Box<HistoryScan>,
+        history: Box<IndexBuildingScan>,
         kept: Option<RoaringTreemap>,
         removed: RoaringTreemap,
         disk: &dyn Disk,
@@ -452,7 +465,7 @@ impl BaseWriter {
         if let Some(generation) = generation {
             let info = SealInfo { generation, cut: cut.seq, previous_chain: cut.chain };
             let meta = TxMeta {
-                kind: Kind::Seal(info),
+                kind: TransactionKind::Seal(info),
                 epoch: cut.epoch,
                 seq: cut.seq,
                 time_us,

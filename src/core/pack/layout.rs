@@ -11,7 +11,9 @@ use roaring::RoaringTreemap;
 
 use super::JobError;
 use super::walk::{IndexedRecordReader, ReachabilityWalk, place};
-use crate::shelf::{Moment, OffsetMap, OidMap, Progress, Scan, ScanItem, ScanResumePoint, refs};
+use crate::shelf::{
+    Moment, OffsetMap, OidMap, Scan, ScanItem, ScanResumePoint, ScanStepResult, refs,
+};
 use crate::storage::{DiskError, DiskFile};
 use crate::types::Oid;
 
@@ -54,7 +56,9 @@ impl ObjectLocations {
         progress: &mut dyn FnMut(u64, u64),
     ) -> Result<ObjectLocations, JobError> {
         let (file, mut index) = (scan.file(), OidMap::new());
-        while let Progress::More = scan.step(STEP_BYTES, &mut |found| place(&mut index, &found))? {
+        while let ScanStepResult::More =
+            scan.step(STEP_BYTES, &mut |found| place(&mut index, &found))?
+        {
             progress(scan.position().0, scan.position().1);
         }
         let reached = scan.reached().unwrap_or_default();
@@ -90,7 +94,7 @@ impl ObjectLocations {
         let start = map.shape().start;
         let places = map.places()?;
         let mut laid = BaseLayout { gaps: Vec::new(), unknown: None };
-        let mut out = ByteRun { to, at: 0, bytes: Vec::new() };
+        let mut out = ContiguousWriteBuffer { to, at: 0, bytes: Vec::new() };
         let mut end = RECORDS_AT;
         for (nth, (offset, oid)) in places.iter().enumerate() {
             laid.gap(end, *offset);
@@ -134,7 +138,7 @@ impl ObjectLocations {
                     left.remove(oid.0);
                 }
             }
-            if !matches!(progress, Progress::More) {
+            if !matches!(progress, ScanStepResult::More) {
                 return Ok(left.min().map(Oid));
             }
         }
@@ -169,13 +173,13 @@ impl BaseLayout {
 }
 
 /// Consecutive bytes to write.
-struct ByteRun<'a> {
+struct ContiguousWriteBuffer<'a> {
     to: &'a dyn DiskFile,
     at: u64,
     bytes: Vec<u8>,
 }
 
-impl ByteRun<'_> {
+impl ContiguousWriteBuffer<'_> {
     fn push(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
         if offset != self.at + self.bytes.len() as u64 || self.bytes.len() >= WRITE_BYTES {
             self.flush()?;

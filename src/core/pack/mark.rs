@@ -9,7 +9,7 @@ use std::sync::Arc;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use super::walk::{HistoryScan, IndexedRecordReader, ReachabilityWalk};
+use super::walk::{IndexBuildingScan, IndexedRecordReader, ReachabilityWalk};
 use super::{JobError, JobOutcome, JobStepResult, STEP_BYTES, STEP_OBJECTS, between};
 use crate::shelf::DamageMap;
 use crate::storage::Disk;
@@ -30,14 +30,14 @@ pub struct MarkResult {
     pub kept_bytes: u64,
     /// The file as read so far, which only jobs use. None in a replay, which runs no jobs.
     #[serde(skip)]
-    pub(super) history: Option<Box<HistoryScan>>,
+    pub(super) history: Option<Box<IndexBuildingScan>>,
     /// The objects that the root reaches as of P. The next field is the length of their records.
     reached: RoaringTreemap,
     reached_bytes: u64,
 }
 
 /// The job that computes a [`MarkResult`].
-pub struct Mark {
+pub struct MarkJob {
     file: String,
     p: Seq,
     f: Seq,
@@ -52,35 +52,35 @@ pub struct Mark {
     stage: MarkStage,
 }
 
-/// The stage that a [`Mark`] is in, with the working state of that stage.
+/// The stage that a [`MarkJob`] is in, with the working state of that stage.
 enum MarkStage {
     Start,
     /// Reads the file up to P.
-    Read(Box<HistoryScan>),
+    Read(Box<IndexBuildingScan>),
     /// Walks from the root as of P.
-    Reach(Box<HistoryScan>, ReachabilityWalk, IndexedRecordReader),
+    Reach(Box<IndexBuildingScan>, ReachabilityWalk, IndexedRecordReader),
     /// Continues reading up to F.
-    ReadOn(Box<HistoryScan>, RoaringTreemap),
+    ReadOn(Box<IndexBuildingScan>, RoaringTreemap),
     /// Walks from the objects that were stored or referred to since P.
-    Close(Box<HistoryScan>, RoaringTreemap, ReachabilityWalk, IndexedRecordReader),
+    Close(Box<IndexBuildingScan>, RoaringTreemap, ReachabilityWalk, IndexedRecordReader),
     Over,
 }
 
-impl Mark {
+impl MarkJob {
     /// A mark with P = F.
-    pub fn new(file: String, p: Seq) -> Mark {
-        Mark::begin(file, p, p, MarkStage::Start)
+    pub fn new(file: String, p: Seq) -> MarkJob {
+        MarkJob::begin(file, p, p, MarkStage::Start)
     }
 
     /// A mark at (P, F).
-    pub fn between(file: String, p: Seq, f: Seq) -> Mark {
+    pub fn between(file: String, p: Seq, f: Seq) -> MarkJob {
         assert!(p <= f, "a mark from {p} to {f}");
-        Mark::begin(file, p, f, MarkStage::Start)
+        MarkJob::begin(file, p, f, MarkStage::Start)
     }
 
-    fn begin(file: String, p: Seq, f: Seq, stage: MarkStage) -> Mark {
+    fn begin(file: String, p: Seq, f: Seq, stage: MarkStage) -> MarkJob {
         let (reached_bytes, touched_bytes, skipped, walked, moved) = (0, 0, 0, 0, 0);
-        Mark {
+        MarkJob {
             file,
             p,
             f,
@@ -95,17 +95,17 @@ impl Mark {
     }
 
     /// Makes the mark skip damaged blocks. The damage map must be valid at P.
-    pub(crate) fn around(self, damage_map: Option<Arc<DamageMap>>) -> Mark {
-        Mark { damage_map, ..self }
+    pub(crate) fn around(self, damage_map: Option<Arc<DamageMap>>) -> MarkJob {
+        MarkJob { damage_map, ..self }
     }
 
     /// Extends a mark to a later F. `file` must be the same as for the first mark.
-    pub fn extend(file: String, marked: MarkResult, f: Seq) -> Mark {
+    pub fn extend(file: String, marked: MarkResult, f: Seq) -> MarkJob {
         assert!(marked.f <= f, "a mark at {} cannot be extended to {f}", marked.f);
-        let Some(history) = marked.history else { return Mark::new(file, f) };
+        let Some(history) = marked.history else { return MarkJob::new(file, f) };
         let (reached_bytes, skipped) = (marked.reached_bytes, history.position().0);
         let stage = MarkStage::ReadOn(history, marked.reached);
-        Mark { reached_bytes, skipped, ..Mark::begin(file, marked.p, f, stage) }
+        MarkJob { reached_bytes, skipped, ..MarkJob::begin(file, marked.p, f, stage) }
     }
 
     pub(super) fn moved(&self) -> u64 {
@@ -116,8 +116,10 @@ impl Mark {
         let permille = match std::mem::replace(&mut self.stage, MarkStage::Over) {
             MarkStage::Start => {
                 let history = match self.damage_map.take() {
-                    Some(damage_map) => HistoryScan::around(disk, &self.file, self.p, damage_map)?,
-                    None => HistoryScan::new(disk, &self.file, Some(self.p))?,
+                    Some(damage_map) => {
+                        IndexBuildingScan::around(disk, &self.file, self.p, damage_map)?
+                    }
+                    None => IndexBuildingScan::new(disk, &self.file, Some(self.p))?,
                 };
                 self.stage = MarkStage::Read(Box::new(history));
                 0
@@ -136,7 +138,7 @@ impl Mark {
         Ok(JobStepResult::More { permille })
     }
 
-    fn read(&mut self, mut history: Box<HistoryScan>) -> Result<u32, JobError> {
+    fn read(&mut self, mut history: Box<IndexBuildingScan>) -> Result<u32, JobError> {
         let reached = history.step()?;
         let (part, whole) = history.position();
         self.moved = part;
@@ -156,7 +158,7 @@ impl Mark {
 
     fn reach(
         &mut self,
-        history: Box<HistoryScan>,
+        history: Box<IndexBuildingScan>,
         mut walk: ReachabilityWalk,
         mut records: IndexedRecordReader,
     ) -> Result<u32, JobError> {
@@ -174,7 +176,7 @@ impl Mark {
 
     fn continue_reading(
         &mut self,
-        mut history: Box<HistoryScan>,
+        mut history: Box<IndexBuildingScan>,
         reached: RoaringTreemap,
     ) -> Result<u32, JobError> {
         history.aim(self.f)?;
@@ -193,7 +195,7 @@ impl Mark {
 
     fn close(
         &mut self,
-        history: Box<HistoryScan>,
+        history: Box<IndexBuildingScan>,
         reached: RoaringTreemap,
         mut walk: ReachabilityWalk,
         mut records: IndexedRecordReader,
@@ -208,7 +210,7 @@ impl Mark {
         let dead = history.index.oids() - &kept;
         let reached_bytes = self.reached_bytes;
         let kept_bytes = reached_bytes + self.touched_bytes;
-        let Mark { p, f, .. } = *self;
+        let MarkJob { p, f, .. } = *self;
         Ok(Some(MarkResult {
             p,
             f,
@@ -221,14 +223,14 @@ impl Mark {
         }))
     }
 
-    fn count(&mut self, history: &HistoryScan, records: &IndexedRecordReader) {
+    fn count(&mut self, history: &IndexBuildingScan, records: &IndexedRecordReader) {
         self.moved = history.position().0 - self.skipped + self.walked + records.read;
     }
 }
 
 /// Performs one bounded part of a walk. Returns true when the walk is over.
 fn walk_some(
-    history: &HistoryScan,
+    history: &IndexBuildingScan,
     walk: &mut ReachabilityWalk,
     records: &mut IndexedRecordReader,
     visited_bytes: &mut u64,

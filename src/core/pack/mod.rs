@@ -29,17 +29,17 @@ mod walk;
 use std::sync::Arc;
 
 pub use blocks::{BLOCK_BYTES, BaseBlockHashes};
-pub use build::{Build, RestoreBuildParams};
+pub use build::{BuildBaseJob, RestoreBuildParams};
 use bytes::Bytes;
-pub use mark::{Mark, MarkResult};
-pub use pace::Pace;
+pub use mark::{MarkJob, MarkResult};
+pub use pace::JobRateLimiter;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 pub use verify_blocks::{BlockVerdict, BlockVerifier, HashCheckPlan};
 
 use crate::shelf::{
-    DamageReportingError, IndexWriter, NewlySavedIndex, Opened, ShelfError, ShelfLoader, Verify,
-    VerifySummary, blocks_of, reconstruct,
+    DamageReportingError, FileChainVerifier, IndexWriter, NewlySavedIndex, OpenedShelf, ShelfError,
+    ShelfLoader, VerifySummary, blocks_of, reconstruct,
 };
 use crate::storage::{Disk, DiskError};
 use crate::types::{Chain, Generation, Oid, Seq, Tip};
@@ -53,9 +53,9 @@ const STEP_OBJECTS: u32 = 1000;
 /// call `abandon`, because an unfinished file should not use space on a disk that may be full.
 pub enum Job {
     /// Finds the kept and the dead objects.
-    Mark(Mark),
+    Mark(MarkJob),
     /// Writes a new base.
-    Build(Build),
+    Build(BuildBaseJob),
     /// Opens and verifies the shelf file with this name.
     Open(String),
     /// `Open` after its first step.
@@ -69,7 +69,7 @@ pub enum Job {
     /// Verifies a file that is in use.
     Verify {
         /// The file, and how far it is verified.
-        verify: Box<Verify>,
+        verify: Box<FileChainVerifier>,
         /// Whether the rate limit for scrubs applies.
         paced: bool,
     },
@@ -109,7 +109,7 @@ pub enum JobOutcome {
     /// The result of [`Job::Build`].
     Built(FinishedBase),
     /// The result of [`Job::Open`].
-    Opened(Box<Opened>),
+    Opened(Box<OpenedShelf>),
     /// The result of [`Job::List`].
     Listed(BaseBlockHashes),
     /// The result of [`Job::Check`].
@@ -315,8 +315,8 @@ fn between(from: u32, to: u32, part: u64, whole: u64) -> u32 {
 // The names under which 0.3.0 exported these.
 #[doc(hidden)]
 pub use self::{
-    BlockVerdict as Judged, BlockVerifier as Judge, MarkResult as Marked,
-    RestoreBuildParams as Past,
+    BlockVerdict as Judged, BlockVerifier as Judge, BuildBaseJob as Build, JobRateLimiter as Pace,
+    MarkJob as Mark, MarkResult as Marked, RestoreBuildParams as Past,
 };
 
 // The name under which 0.3.0 exported it.

@@ -8,18 +8,18 @@ const SAVED_US_MAX: u64 = 200_000;
 
 /// The rate limiter of one job: counts the job's bytes since a starting time.
 #[derive(Default)]
-pub struct Pace {
+pub struct JobRateLimiter {
     rate: u64,
     since_us: u64,
     moved_before: u64,
 }
 
-impl Pace {
+impl JobRateLimiter {
     /// How long to wait before the next step, in microseconds. `moved`: bytes read and written so far. `rate`: bytes
     /// per second, 0 for unlimited.
     pub fn wait_us(&mut self, now_us: u64, moved: u64, rate: u64) -> u64 {
         if rate != self.rate {
-            *self = Pace { rate, since_us: now_us, moved_before: moved };
+            *self = JobRateLimiter { rate, since_us: now_us, moved_before: moved };
         }
         if rate == 0 {
             return 0;
@@ -40,7 +40,7 @@ mod tests {
 
     #[test]
     fn a_rate_is_kept_and_a_changed_rate_starts_again() {
-        let mut pace = Pace::default();
+        let mut pace = JobRateLimiter::default();
         assert_eq!(pace.wait_us(5, 1 << 20, 0), 0, "unlimited");
         assert_eq!(pace.wait_us(10, 1 << 20, 1000), 0, "what was moved before does not count");
         assert_eq!(pace.wait_us(10, (1 << 20) + 500, 1000), 500_000);
@@ -51,7 +51,7 @@ mod tests {
 
     #[test]
     fn unused_time_is_not_saved_up() {
-        let mut pace = Pace::default();
+        let mut pace = JobRateLimiter::default();
         pace.wait_us(0, 0, 1000);
         assert_eq!(pace.wait_us(60_000_000, 100, 1000), 0);
         let wait_us = pace.wait_us(60_000_000, 1100, 1000);

@@ -18,11 +18,11 @@ use super::walk::place;
 use super::{JobError, STEP_BYTES};
 use crate::mutants::{self, Mutant};
 use crate::shelf::{
-    self, DamageMap, DamagedTxRange, OidMap, PREFIX, Progress, Reader, Scan, ScanResumePoint,
+    self, DamageMap, DamagedTxRange, OidMap, PREFIX, Reader, Scan, ScanResumePoint, ScanStepResult,
     ShelfError, blocks_of, u64_at,
 };
 use crate::storage::block_repair::read_unchecked;
-use crate::storage::view::{ReadOnly, View};
+use crate::storage::view::{ReadOnlyFileAdapter, ReadableFile};
 use crate::storage::{CHECK_BLOCK, DiskError, DiskFile};
 use crate::types::{Chain, Epoch, Oid, Tip};
 
@@ -104,7 +104,7 @@ impl DamageSkippingScan {
             blocks.insert(*block, read_unchecked(&*file, *block, len as usize)?);
         }
         let file: Arc<dyn DiskFile> =
-            Arc::new(ReadOnly(FrozenDamage { file, blocks, len: damage_map.len }));
+            Arc::new(ReadOnlyFileAdapter(DamageSnapshotFile { file, blocks, len: damage_map.len }));
         let stage =
             DamageScanStage::Base(Box::new(Scan::up_to(file.clone(), damage_map.base.offset)));
         Ok(DamageSkippingScan {
@@ -155,7 +155,7 @@ impl DamageSkippingScan {
         let progress = scan.step(STEP_BYTES, &mut |found| place(index, &found))?;
         let (at, end) = scan.position();
         self.at = self.at.max(at);
-        if matches!(progress, Progress::More) {
+        if matches!(progress, ScanStepResult::More) {
             return Ok(false);
         }
         if scan.sealed().is_some_and(|(_, tip)| (tip.offset, tip.chain) == (end, chain)) {
@@ -318,14 +318,14 @@ fn range_of(gap: &DamagedTxRange, nth: usize) -> Range<u64> {
 }
 
 /// A checksummed file whose damaged blocks were read once, unchecked, and kept, so the bytes used are the bytes hashed.
-struct FrozenDamage {
+struct DamageSnapshotFile {
     file: Arc<dyn DiskFile>,
     blocks: BTreeMap<u64, Vec<u8>>,
     /// The file had this length, even if the disk has lost its end.
     len: u64,
 }
 
-impl View for FrozenDamage {
+impl ReadableFile for DamageSnapshotFile {
     fn name(&self) -> &str {
         self.file.name()
     }

@@ -1,13 +1,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
-use crate::raft::test_disk::{Keep, TestDisk};
+use crate::raft::test_disk::{TestDisk, UnsyncedDataSurvival};
 use crate::shelf::testing::{append, commit, get, plain_file, put, record};
-use crate::shelf::{self, Kind, Shelf, adopt};
+use crate::shelf::{self, Shelf, TransactionKind, adopt};
 use crate::storage::mem::MemDisk;
 use crate::types::Generation;
 
-fn mark(disk: &MemDisk, mark: Mark) -> MarkResult {
+fn mark(disk: &MemDisk, mark: MarkJob) -> MarkResult {
     match Job::Mark(mark).run(disk).unwrap() {
         JobOutcome::Marked(marked) => marked,
         _ => panic!("a mark had another result"),
@@ -15,7 +15,7 @@ fn mark(disk: &MemDisk, mark: Mark) -> MarkResult {
 }
 
 fn build(disk: &MemDisk, p: u64, f: u64) -> Result<FinishedBase, JobError> {
-    let build = Build::new("f".into(), Generation(2), Seq(p), Seq(f), "g".into());
+    let build = BuildBaseJob::new("f".into(), Generation(2), Seq(p), Seq(f), "g".into());
     match Job::Build(build).run(disk)? {
         JobOutcome::Built(built) => Ok(built),
         _ => panic!("a build had another result"),
@@ -132,7 +132,7 @@ fn history(disk: &MemDisk, seed: u64, commits: u64) -> (Shelf, Vec<Objects>, Vec
             change.iter().map(|(oid, refs)| (*oid, &data[..], &refs[..])).collect();
         if n % 7 == 3 {
             let at = shelf.tip().offset;
-            let bytes = append(&mut shelf, Kind::EpochStart, &[]);
+            let bytes = append(&mut shelf, TransactionKind::EpochStart, &[]);
             shelf.file().write_at(at, &bytes).unwrap();
             states.push(states[states.len() - 1].clone());
             changes.push(Objects::new());
@@ -184,7 +184,7 @@ fn marks_and_bases_match_the_definition() {
         let last = states.len() - 1;
         let mut numbers = Numbers(seed ^ 0xabcd);
         let p = 1 + numbers.below(last as u64) as usize;
-        let mut marked = mark(&disk, Mark::new("f".into(), Seq(p as u64)));
+        let mut marked = mark(&disk, MarkJob::new("f".into(), Seq(p as u64)));
         let mut f = p;
         loop {
             let expected = kept(&states, &changes, p, f);
@@ -200,7 +200,7 @@ fn marks_and_bases_match_the_definition() {
                 break;
             }
             f = (f + numbers.below(4) as usize).min(last);
-            marked = mark(&disk, Mark::extend("f".into(), marked, Seq(f as u64)));
+            marked = mark(&disk, MarkJob::extend("f".into(), marked, Seq(f as u64)));
         }
     }
 }
@@ -250,7 +250,7 @@ fn a_file_may_grow_during_a_mark() {
     let disk = MemDisk::new();
     let mut shelf = Shelf::create(&disk, "f").unwrap();
     commit(&mut shelf, &[(0, b"", &[1]), (1, b"", &[]), (2, b"", &[3]), (3, b"", &[])]);
-    let mut job = Job::Mark(Mark::new("f".into(), Seq(1)));
+    let mut job = Job::Mark(MarkJob::new("f".into(), Seq(1)));
     let marked = loop {
         commit(&mut shelf, &[(4, b"", &[])]);
         match job.step(&disk).unwrap() {
@@ -262,7 +262,7 @@ fn a_file_may_grow_during_a_mark() {
     assert_eq!(marked.dead.iter().collect::<Vec<_>>(), [2, 3]);
     assert_eq!(marked.kept_bytes, 2 * 28 + 8, "what the root reaches, length fields included");
     let f = commit(&mut shelf, &[(0, b"", &[2])]);
-    let marked = mark(&disk, Mark::extend("f".into(), marked, f));
+    let marked = mark(&disk, MarkJob::extend("f".into(), marked, f));
     assert_eq!((marked.f, marked.dead.len(), marked.kept.len()), (f, 0, 5));
 }
 
@@ -273,7 +273,8 @@ fn bytes_are_counted_and_an_abandoned_build_removes_its_file() {
     let large = vec![7; 3_000_000];
     commit(&mut shelf, &[(0, b"", &[1]), (1, &large, &[]), (2, &large, &[])]);
     commit(&mut shelf, &[(1, &large, &[])]);
-    let mut job = Job::Build(Build::new("f".into(), Generation(2), Seq(2), Seq(2), "g".into()));
+    let mut job =
+        Job::Build(BuildBaseJob::new("f".into(), Generation(2), Seq(2), Seq(2), "g".into()));
     let (mut moved, mut most) = (0, 0);
     while let JobStepResult::More { .. } = job.step(&disk).unwrap() {
         assert!(job.moved() >= moved, "{moved} became {}", job.moved());
@@ -284,7 +285,8 @@ fn bytes_are_counted_and_an_abandoned_build_removes_its_file() {
     let (file, base) = (shelf.tip().offset, get(&disk, "g").len() as u64);
     assert!((file + 3 * base..file + 5 * base).contains(&moved), "{moved} of {file} and {base}");
     assert!(most <= 7_000_000, "a step of {most} bytes can't be paced");
-    let mut job = Job::Build(Build::new("f".into(), Generation(2), Seq(2), Seq(2), "h".into()));
+    let mut job =
+        Job::Build(BuildBaseJob::new("f".into(), Generation(2), Seq(2), Seq(2), "h".into()));
     while !disk.exists("h").unwrap() {
         assert!(matches!(job.step(&disk), Ok(JobStepResult::More { .. })));
     }
@@ -304,14 +306,14 @@ fn a_node_syncs_a_base_regularly_and_a_tool_at_the_end() {
         commit(&mut shelf, &[(oid, &[1; 100_000], &[])]);
     }
     let (from, tip) = (get(&disk, "f"), shelf.tip().seq);
-    let base_of = |build: Build| {
+    let base_of = |build: BuildBaseJob| {
         let disk = TestDisk::default();
         disk.put("f", &from);
         let (mut job, mut unsynced_max) = (Job::Build(build), 0);
         loop {
             let step = job.step(&disk).unwrap();
             let written = if disk.exists("g").unwrap() { disk.contents("g") } else { Vec::new() };
-            let durable = disk.crashed(Keep::Nothing, true);
+            let durable = disk.crashed(UnsyncedDataSurvival::Nothing, true);
             if let JobStepResult::Done(_) = step {
                 assert!(durable.contents("g") == written, "it is done before it is durable");
                 return (written, unsynced_max);
@@ -321,9 +323,10 @@ fn a_node_syncs_a_base_regularly_and_a_tool_at_the_end() {
             }
         }
     };
-    let (base, unsynced_max) = base_of(Build::new("f".into(), Generation(2), tip, tip, "g".into()));
+    let (base, unsynced_max) =
+        base_of(BuildBaseJob::new("f".into(), Generation(2), tip, tip, "g".into()));
     assert!(unsynced_max <= 1 << 20, "{unsynced_max} bytes at once");
-    let (whole, unsynced_max) = base_of(Build::whole("f".into(), "g".into()));
+    let (whole, unsynced_max) = base_of(BuildBaseJob::whole("f".into(), "g".into()));
     assert!(whole == base, "not the same bytes");
     assert!(unsynced_max > 4 << 20, "{unsynced_max} bytes at once");
 }
@@ -374,7 +377,7 @@ fn restore_of_many(disk: &MemDisk) -> Job {
     commit(&mut shelf, &[(0, b"", &[1, 2]), (1, &large, &[3]), (2, &large, &[]), (3, &large, &[])]);
     let cut = shelf.tip();
     let past = RestoreBuildParams { state: Some((cut.seq, cut.chain)), cut, time_us: 1 };
-    Job::Build(Build::restore("f".into(), Generation(2), past, "g".into()))
+    Job::Build(BuildBaseJob::restore("f".into(), Generation(2), past, "g".into()))
 }
 
 #[test]

@@ -27,7 +27,7 @@ const READ: u64 = 64 << 10;
 
 /// One step of a check. The steps use a common value, the *current chain*.
 #[derive(Clone, Serialize, Deserialize)]
-enum ProofStep {
+enum HashCheckStep {
     /// Sets the current chain.
     Begin(Chain),
     /// Sets the current chain to the SHA-1 of these bytes.
@@ -46,19 +46,19 @@ enum ProofStep {
 /// it.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct HashCheckPlan {
-    items: VecDeque<ProofStep>,
+    items: VecDeque<HashCheckStep>,
 }
 
 impl HashCheckPlan {
     /// Adds the transactions of a span.
     pub fn span(&mut self, span: &TransactionSpan) {
-        self.items.push_back(ProofStep::Begin(span.before));
+        self.items.push_back(HashCheckStep::Begin(span.before));
         let mut from = span.from;
         for end in &span.ends {
-            self.items.push_back(ProofStep::Transaction { from, to: *end });
+            self.items.push_back(HashCheckStep::Transaction { from, to: *end });
             from = *end;
         }
-        self.items.push_back(ProofStep::End(span.after.chain));
+        self.items.push_back(HashCheckStep::End(span.after.chain));
     }
 
     /// Adds the blocks of the base that overlap the 4 KiB blocks at these offsets.
@@ -69,28 +69,28 @@ impl HashCheckPlan {
             from / size..to.div_ceil(size)
         };
         let all: BTreeSet<u64> = starts.flat_map(of).collect();
-        let item = |block| ProofStep::Block { blocks: blocks.clone(), block };
+        let item = |block| HashCheckStep::Block { blocks: blocks.clone(), block };
         self.items.extend(all.into_iter().map(item));
     }
 
     /// Adds the whole base, with the chain of its seal.
     pub fn base(&mut self, seal_begin: u64, base_end: u64, base_hash: Chain) {
-        self.items.push_back(ProofStep::Whole { from: 0, to: seal_begin });
-        self.items.push_back(ProofStep::Transaction { from: seal_begin, to: base_end });
-        self.items.push_back(ProofStep::End(base_hash));
+        self.items.push_back(HashCheckStep::Whole { from: 0, to: seal_begin });
+        self.items.push_back(HashCheckStep::Transaction { from: seal_begin, to: base_end });
+        self.items.push_back(HashCheckStep::End(base_hash));
     }
 
     /// The ranges of bytes that are covered, in order.
     pub fn ranges(&self) -> Vec<(u64, u64)> {
-        let range = |item: &ProofStep| match item {
-            ProofStep::Whole { from, to }
-            | ProofStep::Transaction { from, to }
-            | ProofStep::Look { from, to } => Some((*from, *to)),
-            ProofStep::Block { blocks, block } => {
+        let range = |item: &HashCheckStep| match item {
+            HashCheckStep::Whole { from, to }
+            | HashCheckStep::Transaction { from, to }
+            | HashCheckStep::Look { from, to } => Some((*from, *to)),
+            HashCheckStep::Block { blocks, block } => {
                 let from = blocks.offset(*block);
                 Some((from, from + blocks.len(*block)))
             }
-            ProofStep::Begin(_) | ProofStep::End(_) => None,
+            HashCheckStep::Begin(_) | HashCheckStep::End(_) => None,
         };
         self.items.iter().filter_map(range).collect()
     }
@@ -113,7 +113,7 @@ pub struct BlockVerdict {
 pub struct BlockVerifier {
     name: String,
     file: Option<Arc<dyn DiskFile>>,
-    items: VecDeque<ProofStep>,
+    items: VecDeque<HashCheckStep>,
     /// The suspect blocks: offset and length. They are read at the beginning.
     ours: BTreeMap<u64, u64>,
     /// Bytes that replace blocks of the file, by offset.
@@ -192,24 +192,24 @@ impl BlockVerifier {
 
     fn see_to(
         &mut self,
-        item: &ProofStep,
+        item: &HashCheckStep,
         file: &dyn DiskFile,
     ) -> Result<HashCheckOutcome, DiskError> {
         let seen = |right| if right { HashCheckOutcome::Right } else { HashCheckOutcome::Wrong };
         Ok(match item {
-            ProofStep::Begin(chain) => {
+            HashCheckStep::Begin(chain) => {
                 self.chain = *chain;
                 HashCheckOutcome::Right
             }
-            ProofStep::End(chain) => seen(self.chain == *chain),
-            ProofStep::Whole { from, to } => {
+            HashCheckStep::End(chain) => seen(self.chain == *chain),
+            HashCheckStep::Whole { from, to } => {
                 if !self.continue_hashing(*from, *to, file)? {
                     return Ok(HashCheckOutcome::Part);
                 }
                 self.chain = self.hashed();
                 HashCheckOutcome::Right
             }
-            ProofStep::Transaction { from, to } => {
+            HashCheckStep::Transaction { from, to } => {
                 // The length is before the hashed bytes, and the chain after them.
                 let (begin, end) = (from + 8, to - Chain::LEN as u64);
                 if self.at.is_none() {
@@ -226,12 +226,12 @@ impl BlockVerifier {
                 self.chain = self.hashed();
                 seen(stored[..] == self.chain.0)
             }
-            ProofStep::Block { blocks, block } => {
+            HashCheckStep::Block { blocks, block } => {
                 let from = blocks.offset(*block);
                 let bytes = self.read(from, blocks.len(*block), file)?;
                 seen(blocks.proves(*block, &bytes))
             }
-            ProofStep::Look { from, to } => {
+            HashCheckStep::Look { from, to } => {
                 let at = self.at.unwrap_or(*from);
                 let len = READ.min(to - at);
                 self.read(at, len, file)?;
@@ -307,7 +307,7 @@ impl BlockVerifier {
     /// Marks the check as failed, and reads the remaining ranges only to find other damaged blocks.
     fn look_only(&mut self) {
         let rest = HashCheckPlan { items: std::mem::take(&mut self.items) }.ranges();
-        self.items = rest.into_iter().map(|(from, to)| ProofStep::Look { from, to }).collect();
+        self.items = rest.into_iter().map(|(from, to)| HashCheckStep::Look { from, to }).collect();
         (self.wrong, self.at) = (true, None);
     }
 

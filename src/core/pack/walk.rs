@@ -9,7 +9,7 @@ use roaring::RoaringTreemap;
 use super::skip_damage::{DamageSkippingScan, UnverifiableByteRanges};
 use super::{JobError, STEP_BYTES};
 use crate::shelf::{
-    self, DamageMap, OidMap, Progress, Scan, ScanItem, ShelfError, TornTail, u64_at,
+    self, DamageMap, OidMap, Scan, ScanItem, ScanStepResult, ShelfError, TornTail, u64_at,
 };
 use crate::storage::{Disk, DiskFile};
 use crate::types::{Generation, Oid, Seq, Tip};
@@ -22,7 +22,7 @@ const BLOCKS: usize = 512;
 const LONG_KEEP_MAX: usize = 1 << 20;
 
 /// A file that is read and verified from its beginning up to some seq.
-pub(super) struct HistoryScan {
+pub(super) struct IndexBuildingScan {
     pub file: Arc<dyn DiskFile>,
     scan: Scan,
     /// The offsets of all objects, as of the end of what was read.
@@ -38,14 +38,18 @@ pub(super) struct HistoryScan {
     lost: UnverifiableByteRanges,
 }
 
-impl HistoryScan {
-    pub fn new(disk: &dyn Disk, name: &str, until: Option<Seq>) -> Result<HistoryScan, JobError> {
+impl IndexBuildingScan {
+    pub fn new(
+        disk: &dyn Disk,
+        name: &str,
+        until: Option<Seq>,
+    ) -> Result<IndexBuildingScan, JobError> {
         let file = disk.open(name)?;
         let scan = match until {
             Some(_) => Scan::new(file.clone(), until)?,
             None => Scan::still(file.clone())?,
         };
-        Ok(HistoryScan::of(scan, until, None))
+        Ok(IndexBuildingScan::of(scan, until, None))
     }
 
     /// Like `new`, for a file with damage before `until`.
@@ -54,16 +58,20 @@ impl HistoryScan {
         name: &str,
         until: Seq,
         damage_map: Arc<DamageMap>,
-    ) -> Result<HistoryScan, JobError> {
+    ) -> Result<IndexBuildingScan, JobError> {
         let passage = DamageSkippingScan::new(disk.open(name)?, damage_map)?;
         let mut scan = passage.onward()?;
         scan.go_on(Some(until))?;
-        Ok(HistoryScan::of(scan, Some(until), Some(passage)))
+        Ok(IndexBuildingScan::of(scan, Some(until), Some(passage)))
     }
 
-    fn of(scan: Scan, wanted: Option<Seq>, passage: Option<DamageSkippingScan>) -> HistoryScan {
+    fn of(
+        scan: Scan,
+        wanted: Option<Seq>,
+        passage: Option<DamageSkippingScan>,
+    ) -> IndexBuildingScan {
         let (file, index, lost) = (scan.file(), OidMap::new(), UnverifiableByteRanges::default());
-        HistoryScan {
+        IndexBuildingScan {
             file,
             scan,
             index,
@@ -109,7 +117,7 @@ impl HistoryScan {
             }
             return Ok(false);
         }
-        let HistoryScan { scan, index, touched, .. } = self;
+        let IndexBuildingScan { scan, index, touched, .. } = self;
         let progress = scan.step(STEP_BYTES, &mut |found| {
             place(index, &found);
             if let (ScanItem::Chained { bytes, records, .. }, Some(touched)) =
@@ -125,9 +133,9 @@ impl HistoryScan {
         })?;
         let name = || self.file.name().to_owned();
         match progress {
-            Progress::More => return Ok(false),
-            Progress::Stopped => {}
-            Progress::End(end) => {
+            ScanStepResult::More => return Ok(false),
+            ScanStepResult::Stopped => {}
+            ScanStepResult::End(end) => {
                 if let Some(offset) = end.foreign.filter(|_| !self.takes_foreign) {
                     return Err(ShelfError::ForeignTail { name: name(), offset }.into());
                 }

@@ -6,13 +6,13 @@ use crate::replication::quorum::majority;
 use crate::types::NodeId;
 
 /// The links between all members, as one node knows them.
-pub struct Links<F> {
+pub struct MemberConnectivity<F> {
     /// The heartbeat of a member, if it is recent.
     pub beat: F,
     pub silence_ms: u64,
 }
 
-impl<'a, F: Fn(NodeId) -> Option<&'a Beat>> Links<F> {
+impl<'a, F: Fn(NodeId) -> Option<&'a Beat>> MemberConnectivity<F> {
     fn either_reports(
         &self,
         one: NodeId,

@@ -14,7 +14,7 @@ use roaring::RoaringTreemap;
 
 use super::CacheStatus;
 use super::ahead::FetchAheadPlanner;
-use crate::durus::{ReadError, UncommittedTail, View};
+use crate::durus::{CommittedStateView, ReadError, UncommittedTail};
 use crate::mutants::{self, Mutant};
 use crate::types::{Chain, CommitId, Generation, Oid, Seq};
 
@@ -168,7 +168,7 @@ impl SessionCacheView<'_> {
     }
 }
 
-impl View for SessionCacheView<'_> {
+impl CommittedStateView for SessionCacheView<'_> {
     fn load(&self, oid: Oid) -> Result<Option<Bytes>, ReadError> {
         self.arrived(oid, |version| version.current).or_else(|unread| {
             let take =

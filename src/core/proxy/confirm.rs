@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use packmaster_proto::proxy::{ConfirmReply, MasterPosition, Voter};
 
 use super::nodes::ConfirmCandidate;
-use crate::durus::Answer;
+use crate::durus::MasterAnswer;
 use crate::mutants::{self, Mutant};
 use crate::replication::requests::{ReplyEnvelope, RequestEnvelope};
 use crate::types::{LinkId, Now, Seq};
@@ -127,7 +127,7 @@ impl SyncConfirmer {
         round.stop_waiting_for(link);
         round.confirmed_by.extend(reply.voter);
         round.position = reply.master.or(round.position.take());
-        let answer = Answer::Synced(round.confirmed_position()?);
+        let answer = MasterAnswer::Synced(round.confirmed_position()?);
         round.stage = SyncRoundStage::Complete;
         round.asked.clear();
         if mutants::broken(Mutant::ProxyTakesOldRound) {

@@ -6,9 +6,9 @@ use packmaster_proto::replication::{Register, RegisterReply};
 use packmaster_proto::{proxy as pb, replication};
 
 use super::cache::FeedPosition;
-use super::nodes::{ChosenNode, PendingWork};
+use super::nodes::{ChosenNode, OutstandingProxyRequests};
 use super::{Proxy, ProxyLifecycle, ProxyRegistration, confirm};
-use crate::durus::{Answer, BLOCK_SESSION, CloseReason, RequestToMaster};
+use crate::durus::{BLOCK_SESSION, CloseReason, MasterAnswer, RequestToMaster};
 use crate::failover::watch::WatchAction;
 use crate::mutants::{self, Mutant};
 use crate::node::Action;
@@ -135,7 +135,7 @@ impl Proxy {
         };
         let forwarded =
             requests.iter().map(|(id, _)| id).find(|id| !self.confirmations.handles(*id));
-        let pending = PendingWork {
+        let pending = OutstandingProxyRequests {
             is_registered: self.nodes.epoch().is_some_and(|epoch| requests.is_registered(epoch)),
             oldest: [forwarded, loads.oldest()],
             is_oldest_stored: forwarded.is_some_and(|id| sessions.is_stored(id)),
@@ -329,20 +329,21 @@ impl Proxy {
         if !requests.awaits(reply.epoch, reply.id) {
             return;
         }
-        if let Answer::Synced(seq) | Answer::Committed(seq) | Answer::Root(seq) = reply.answer
+        if let MasterAnswer::Synced(seq) | MasterAnswer::Committed(seq) | MasterAnswer::Root(seq) =
+            reply.answer
             && seq > sessions.newest_shown()
         {
             early.insert(reply.id, (seq, reply));
             return;
         }
         let ReplyEnvelope { epoch, id, answer, .. } = reply;
-        if let Answer::Synced(_) = answer {
+        if let MasterAnswer::Synced(_) = answer {
             self.local_reads.on_sync_confirmed(id);
             requests.drop_syncs_before(id);
         }
         let mut actions = Vec::new();
         match requests.on_answer(epoch, id, answer, sessions, &mut actions) {
-            Some(Answer::Oids(oids)) if block.has_asked(id) => block.on_granted(&oids),
+            Some(MasterAnswer::Oids(oids)) if block.has_asked(id) => block.on_granted(&oids),
             Some(answer) => self.with_view(None, |sessions, now, view, actions| {
                 sessions.on_answer(id, &answer, now, view, actions)
             }),

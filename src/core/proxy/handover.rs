@@ -15,7 +15,9 @@ use serde::{Deserialize, Serialize};
 use super::cache::FeedPosition;
 use super::{Proxy, ProxyLifecycle, Setup};
 use crate::delays::HANDOVER_PATIENCE_MS;
-use crate::durus::{Access, RequestToMaster, SavedReferences, SavedSessions, SavedWaitingCommands};
+use crate::durus::{
+    ListenerPolicy, RequestToMaster, SavedReferences, SavedSessions, SavedWaitingCommands,
+};
 use crate::node::{Action, Input};
 use crate::types::{BootId, Chain, CommitId, ConnId, Epoch, Generation, Now, Oid, Seq};
 
@@ -232,7 +234,7 @@ impl Proxy {
         None
     }
 
-    fn reopen(&mut self, conn: ConnId, access: Access) {
+    fn reopen(&mut self, conn: ConnId, access: ListenerPolicy) {
         let sent = self.inherited.remove(&conn).unwrap_or_default();
         if self.enrollment.position.is_none() {
             self.on_client(Input::ClientOpened { conn, access });
@@ -337,7 +339,7 @@ mod tests {
         );
         proxy.step(
             Now::default(),
-            Input::ClientOpened { conn: ConnId(3), access: Access::default() },
+            Input::ClientOpened { conn: ConnId(3), access: ListenerPolicy::default() },
             &mut out,
         );
         let answers = out.into_iter().flat_map(|it| {

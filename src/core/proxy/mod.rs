@@ -55,7 +55,7 @@ use crate::durus::{CloseReason, Limits, RequestToMaster, SessionAction, Sessions
 pub use crate::node::io::{LOADED_WINDOW_BYTES, LOADS_MAX};
 use crate::node::{Action, Input, StartupQueue};
 use crate::replication::requests::ReplyEnvelope;
-use crate::replication::unanswered::UnansweredRequests;
+use crate::replication::unanswered::PendingMasterRequests;
 use crate::types::{BootId, ConnId, Generation, Now, Seq};
 
 /// What a proxy needs to start.
@@ -117,7 +117,7 @@ struct ProxyRegistration {
     index: u64,
     position: Option<FeedPosition>,
     sessions: Sessions,
-    requests: UnansweredRequests,
+    requests: PendingMasterRequests,
     /// Answers that name a transaction after the position, by request. They wait for the feed, since only the feed's
     /// position can be verified.
     early: BTreeMap<u64, (Seq, ReplyEnvelope)>,
@@ -144,7 +144,7 @@ impl ProxyRegistration {
             position: None,
             sessions: Sessions::new(setup.limits.clone(), id, Seq(0), Generation(0))
                 .with_commit_queue(),
-            requests: UnansweredRequests::default(),
+            requests: PendingMasterRequests::default(),
             early: BTreeMap::new(),
             loads: PendingLoads::default(),
             block: ProxyOidPool::new(setup.block_oids),
@@ -414,7 +414,7 @@ impl Proxy {
                     self.end("asked to stop");
                 } else if self.enrollment.sessions.is_empty() {
                     self.stage = ProxyLifecycle::Leaving(self.now);
-                    self.enrollment.requests = UnansweredRequests::default();
+                    self.enrollment.requests = PendingMasterRequests::default();
                 } else if over_ms >= Some(STOP_PATIENCE_MS) {
                     self.end("asked to stop; some clients were still in the middle of a command");
                 }

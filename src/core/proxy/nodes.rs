@@ -114,7 +114,7 @@ impl NodeSuitability {
 }
 
 /// What the proxy waits for.
-pub struct PendingWork {
+pub struct OutstandingProxyRequests {
     pub is_registered: bool,
     /// The ids of the oldest request and the oldest load.
     pub oldest: [Option<u64>; 2],
@@ -159,7 +159,7 @@ impl AwaitedAnswerTimes {
         self.is_starved
     }
 
-    fn check_starved(&mut self, pending: &PendingWork, newest: Seq, now: Now) {
+    fn check_starved(&mut self, pending: &OutstandingProxyRequests, newest: Seq, now: Now) {
         let [request, load] = pending.oldest;
         let request = request.filter(|_| !pending.is_oldest_stored);
         let awaited = [request, load, (pending.seq < newest).then_some(pending.seq.0)];
@@ -176,7 +176,7 @@ impl AwaitedAnswerTimes {
         (self.answer, self.record, self.feed) = (None, None, None);
     }
 
-    fn is_stuck(&mut self, pending: &PendingWork, newest: Seq, now: Now) -> bool {
+    fn is_stuck(&mut self, pending: &OutstandingProxyRequests, newest: Seq, now: Now) -> bool {
         let before = std::mem::replace(&mut self.oldest, pending.oldest);
         if before.iter().zip(pending.oldest).all(|(before, now)| now.is_none() || *before != now) {
             self.in_vain = 0;
@@ -386,7 +386,7 @@ impl NodeSelector {
     }
 
     /// Avoids the followed node if it gets nothing done although it seems to work.
-    pub fn check_progress(&mut self, pending: &PendingWork, now: Now) {
+    pub fn check_progress(&mut self, pending: &OutstandingProxyRequests, now: Now) {
         let working =
             self.all.iter().filter(|node| self.health(node, now) < NodeSuitability::NoMaster);
         let newest = Seq(working.map(|node| node.pong.seq).max().unwrap_or(0));

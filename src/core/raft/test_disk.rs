@@ -26,7 +26,7 @@ struct Inode {
 
 /// Which unsynced data survives a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Keep {
+pub enum UnsyncedDataSurvival {
     Nothing,
     /// The first half of what was appended.
     Half,
@@ -46,7 +46,7 @@ impl TestDisk {
     }
 
     /// A copy of the disk as it would be found after a power failure. `self` stays unchanged.
-    pub fn crashed(&self, data: Keep, names_survive: bool) -> TestDisk {
+    pub fn crashed(&self, data: UnsyncedDataSurvival, names_survive: bool) -> TestDisk {
         let inner = self.lock();
         let names = if names_survive { &inner.names } else { &inner.durable_names };
         let files = inner.files.iter().map(|inode| inode.crashed(data)).collect();
@@ -83,16 +83,18 @@ impl TestDisk {
 }
 
 impl Inode {
-    fn crashed(&self, data: Keep) -> Inode {
+    fn crashed(&self, data: UnsyncedDataSurvival) -> Inode {
         let (old, new) = (self.durable.len(), self.bytes.len());
         let mut bytes = match data {
-            Keep::Nothing => self.durable.clone(),
-            Keep::Half | Keep::Zeros | Keep::All => self.bytes.clone(),
+            UnsyncedDataSurvival::Nothing => self.durable.clone(),
+            UnsyncedDataSurvival::Half
+            | UnsyncedDataSurvival::Zeros
+            | UnsyncedDataSurvival::All => self.bytes.clone(),
         };
         match data {
-            Keep::Half => bytes.truncate(old + new.saturating_sub(old) / 2),
-            Keep::Zeros => bytes.iter_mut().skip(old).for_each(|byte| *byte = 0),
-            Keep::Nothing | Keep::All => {}
+            UnsyncedDataSurvival::Half => bytes.truncate(old + new.saturating_sub(old) / 2),
+            UnsyncedDataSurvival::Zeros => bytes.iter_mut().skip(old).for_each(|byte| *byte = 0),
+            UnsyncedDataSurvival::Nothing | UnsyncedDataSurvival::All => {}
         }
         Inode { durable: bytes.clone(), bytes }
     }

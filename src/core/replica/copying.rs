@@ -8,7 +8,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::{FileOffer, SharedSource, SourceError, locked};
-use crate::storage::view::{ReadOnly, View};
+use crate::storage::view::{ReadOnlyFileAdapter, ReadableFile};
 use crate::storage::{DiskError, DiskFile};
 
 /// Greatest number of bytes that wait in memory, apart from those of a single read. Further bytes are not kept, and are
@@ -52,7 +52,7 @@ impl FileCopy {
 
     /// A read-only `DiskFile` view of this copy.
     pub fn as_file(self: &Arc<FileCopy>) -> Arc<dyn DiskFile> {
-        Arc::new(ReadOnly(self.clone()))
+        Arc::new(ReadOnlyFileAdapter(self.clone()))
     }
 
     /// No code panics while it holds this lock, so the content of a poisoned lock is valid.
@@ -103,7 +103,7 @@ impl FileCopy {
     }
 }
 
-impl View for Arc<FileCopy> {
+impl ReadableFile for Arc<FileCopy> {
     fn name(&self) -> &str {
         &self.offered.name
     }

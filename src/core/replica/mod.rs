@@ -40,7 +40,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 pub use note::note_name;
-pub use provenance::{KnownBase, Origin, Provenance};
+pub use provenance::{GenerationDescriptor, Origin, Provenance};
 pub use rebase::{base_of, file_at, first_state, seal_of};
 pub use round::{Options, Replica, Report, UpdateMethod, part_name};
 pub use state::ReplicaFile;
@@ -176,5 +176,6 @@ impl From<JobError> for ReplicaError {
 // The names under which 0.3.0 exported these.
 #[doc(hidden)]
 pub use self::{
-    FileOffer as Offered, ReplicaFile as Held, SharedSource as Shared, UpdateMethod as Way,
+    FileOffer as Offered, GenerationDescriptor as KnownBase, ReplicaFile as Held,
+    SharedSource as Shared, UpdateMethod as Way,
 };

@@ -43,12 +43,12 @@ pub struct Provenance {
     /// Peer addresses of the members that have data.
     pub peers: Vec<String>,
     /// The generations that the cluster remembers, oldest first. Most of their files are gone.
-    pub bases: Vec<KnownBase>,
+    pub bases: Vec<GenerationDescriptor>,
 }
 
 /// A generation that a cluster has had.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct KnownBase {
+pub struct GenerationDescriptor {
     /// Its number.
     pub generation: Generation,
     /// The chain of its seal.
@@ -64,7 +64,7 @@ pub struct KnownBase {
 impl From<pb::Provenance> for Provenance {
     fn from(message: pb::Provenance) -> Provenance {
         let base = |base: &pb::KnownBase| {
-            Some(KnownBase {
+            Some(GenerationDescriptor {
                 generation: Generation(base.generation),
                 base_hash: Chain(base.base_hash[..].try_into().ok()?),
                 cut: Seq(base.cut_seq),

@@ -11,7 +11,7 @@ use super::{
     part_name,
 };
 use crate::admin::rfc3339;
-use crate::shelf::{Moment, Progress, Scan, ScanItem, ScanResumePoint, hash_before};
+use crate::shelf::{Moment, Scan, ScanItem, ScanResumePoint, ScanStepResult, hash_before};
 use crate::storage::{DiskError, DiskFile};
 
 /// Bytes that are verified before they are written.
@@ -192,9 +192,9 @@ impl Replica {
             copying.settle(settled)?;
             (self.progress)(settled, offer.len);
             match (progress?, reached) {
-                (Progress::More, _) => {}
-                (Progress::Stopped, Some(reached)) => break (reached, true),
-                (Progress::End(_), Some(reached)) => break (reached, false),
+                (ScanStepResult::More, _) => {}
+                (ScanStepResult::Stopped, Some(reached)) => break (reached, true),
+                (ScanStepResult::End(_), Some(reached)) => break (reached, false),
                 (_, None) => unreachable!("a scan ends after the offset map"),
             }
             if let Some(name) = notes

@@ -22,8 +22,9 @@ use super::{FileOffer, Replica, ReplicaError, SharedSource, SourceError, locked}
 use crate::admin::rfc3339;
 use crate::pack::layout::ObjectLocations;
 use crate::shelf::{
-    CHAIN_RECORD_LEN, Kind, MAP_HEAD, MapShape, Moment, OffsetMap, PREFIX, SEAL_RECORD_LEN, Scan,
-    ScanItem, ScanResumePoint, SealInfo, ShelfError, TxMeta, announced_len, hash_before, parse,
+    CHAIN_RECORD_LEN, MAP_HEAD, Moment, OffsetMap, OffsetMapLayout, PREFIX, SEAL_RECORD_LEN, Scan,
+    ScanItem, ScanResumePoint, SealInfo, ShelfError, TransactionKind, TxMeta, announced_len,
+    hash_before, parse,
 };
 use crate::storage::DiskFile;
 use crate::storage::view::FilePrefix;
@@ -57,7 +58,7 @@ type ReadAt<'a> = dyn FnMut(u64, &mut [u8]) -> Result<(), ReplicaError> + 'a;
 
 /// The offset map's shape and the seal of a file.
 struct MapShapeAndSeal {
-    map: MapShape,
+    map: OffsetMapLayout,
     seal: Option<(SealInfo, TxMeta, Chain)>,
 }
 
@@ -110,7 +111,7 @@ impl MapShapeAndSeal {
         let head = bytes(0, 16)?;
         let start = announced_len(&head[8..]).unwrap_or(u64::MAX).saturating_add(8);
         let map = if head.starts_with(PREFIX) {
-            MapShape::parse(start, &bytes(start, MAP_HEAD)?)
+            OffsetMapLayout::parse(start, &bytes(start, MAP_HEAD)?)
         } else {
             None
         };
@@ -124,7 +125,7 @@ impl MapShapeAndSeal {
             if announced <= SEAL_MAX && map.end() + announced <= len {
                 let parsed = parse(&bytes(map.end(), announced as usize)?);
                 seal = parsed.ok().and_then(|tx| match tx.meta.kind {
-                    Kind::Seal(info) => Some((info, tx.meta, tx.chain)),
+                    TransactionKind::Seal(info) => Some((info, tx.meta, tx.chain)),
                     _ => None,
                 });
             }

@@ -12,7 +12,7 @@ use super::rebase::{RebasedFile, SameDatabaseEvidence, cut_of, seal_proof};
 use super::state::{ReplicaFile, ReplicaState};
 use super::watch::ReplicaChangeDetector;
 use super::{FileOffer, ReplicaError, SharedSource, SourceError, TAIL_BYTES, locked};
-use crate::shelf::{Hashing, Moment, Shelf, TornTail, hash_before, trailing_zeros};
+use crate::shelf::{IncrementalSha1, Moment, Shelf, TornTail, hash_before, trailing_zeros};
 use crate::storage::Disk;
 use crate::types::Chain;
 
@@ -81,7 +81,7 @@ pub struct Replica {
     pub(super) options: Options,
     pub(super) have: Option<ReplicaState>,
     pub(super) progress: Box<dyn FnMut(u64, u64) + Send>,
-    pub(super) hashing: fn() -> Box<dyn Hashing>,
+    pub(super) hashing: fn() -> Box<dyn IncrementalSha1>,
     pub(super) watch: ReplicaChangeDetector,
     /// How often the replica has been created or replaced by this object.
     pub(super) copies: u64,
@@ -103,7 +103,7 @@ impl Replica {
         options: Options,
         progress: Box<dyn FnMut(u64, u64) + Send>,
     ) -> Replica {
-        let hashing = || Box::new(Sha1::new()) as Box<dyn Hashing>;
+        let hashing = || Box::new(Sha1::new()) as Box<dyn IncrementalSha1>;
         Replica {
             disk,
             name: name.to_owned(),
@@ -129,7 +129,7 @@ impl Replica {
     }
 
     /// Uses `hashing` to compute the hashes of copied bytes, for example on another thread.
-    pub fn hashed_by(self, hashing: fn() -> Box<dyn Hashing>) -> Replica {
+    pub fn hashed_by(self, hashing: fn() -> Box<dyn IncrementalSha1>) -> Replica {
         Replica { hashing, ..self }
     }
 

@@ -6,7 +6,7 @@ use super::note::ReplicaResumeNote;
 use super::pull::STEP_BYTES;
 use super::watch::ReplicaScrubPass;
 use super::{FileOffer, Origin, Replica, ReplicaError, SharedSource, locked};
-use crate::shelf::{Progress, Scan, ScanItem, ScanResumePoint, ShelfError};
+use crate::shelf::{Scan, ScanItem, ScanResumePoint, ScanStepResult, ShelfError};
 use crate::storage::again::write_again;
 use crate::storage::{DiskError, DiskFile};
 
@@ -130,7 +130,7 @@ impl Replica {
         };
         let error = loop {
             match scan.step(STEP_BYTES, &mut |_: ScanItem<'_>| {}) {
-                Ok(Progress::More) => (self.progress)(scan.position().0, len),
+                Ok(ScanStepResult::More) => (self.progress)(scan.position().0, len),
                 Ok(_) => break None,
                 Err(error) => break Some(error),
             }

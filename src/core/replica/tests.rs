@@ -11,7 +11,7 @@ use super::{
     FileOffer, Options, Replica, ReplicaError, Report, SharedSource, Source, SourceError,
     UpdateMethod,
 };
-use crate::pack::{Build, Job, JobOutcome};
+use crate::pack::{BuildBaseJob, Job, JobOutcome};
 use crate::shelf::testing::{commit, plain_file, plain_transaction};
 use crate::shelf::{Moment, Shelf, adopt};
 use crate::storage::Disk;
@@ -149,7 +149,7 @@ impl Chained {
     fn pack(&mut self, p: Seq, f: Seq) {
         let next = Generation(self.shelf.generation().0 + 1);
         let name = format!("g{}", next.0);
-        let build = Build::new(self.name.clone(), next, p, f, name.clone());
+        let build = BuildBaseJob::new(self.name.clone(), next, p, f, name.clone());
         let Ok(JobOutcome::Built(_)) = Job::Build(build).run(&self.disk) else { panic!("no base") };
         let mut fresh = Shelf::open(&self.disk, &name).unwrap().shelf;
         let mut at = self.shelf.end_of(f).unwrap();

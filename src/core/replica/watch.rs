@@ -6,7 +6,7 @@
 use sha1::{Digest, Sha1};
 
 use super::{Replica, ReplicaError, SharedSource, locked};
-use crate::shelf::{Progress, Scan, ScanItem};
+use crate::shelf::{Scan, ScanItem, ScanStepResult};
 use crate::types::Chain;
 
 type Stamp = Box<dyn Fn() -> Option<String> + Send>;
@@ -99,7 +99,8 @@ impl Replica {
             (Some(scan), _) => {
                 let progress = scan.step(budget, &mut |_: ScanItem<'_>| {});
                 pass.at = scan.position().0;
-                matches!(progress, Ok(Progress::More)) || (progress.is_ok() && pass.at == pass.end)
+                matches!(progress, Ok(ScanStepResult::More))
+                    || (progress.is_ok() && pass.at == pass.end)
             }
             (None, Some(offer)) => {
                 let range = pass.at..pass.end.min(pass.at + budget);

@@ -16,7 +16,7 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-use super::transfer::{TransferCounter, TransferSettings};
+use super::transfer::{TransferSettings, TransferredBytesCounter};
 use super::window::SendWindow;
 use crate::delays::{ANNOUNCE_US, PROBE_PAUSE_MS, PROBE_RETRY_MS, STALL_MS, STALL_MS_MAX};
 use crate::types::{Now, Seq, Tip};
@@ -119,7 +119,7 @@ pub struct FollowerProgress {
     /// When a greater committed position that nobody waits for is announced, in microseconds of the monotonic clock.
     announce_us: Option<u64>,
     progress: Now,
-    moved: TransferCounter,
+    moved: TransferredBytesCounter,
 }
 
 impl FollowerProgress {
@@ -138,7 +138,7 @@ impl FollowerProgress {
             commit_sent: Seq(0),
             announce_us: None,
             progress: now,
-            moved: TransferCounter::default(),
+            moved: TransferredBytesCounter::default(),
         }
     }
 

@@ -10,7 +10,7 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use super::wire::{self, WireError};
-use crate::durus::{Answer, ForwardedCommit, RemovedOidsStillCached, RequestToMaster};
+use crate::durus::{ForwardedCommit, MasterAnswer, RemovedOidsStillCached, RequestToMaster};
 use crate::types::{BootId, Epoch, Generation, Oid, Seq};
 
 /// A request from the sessions of one node.
@@ -34,7 +34,7 @@ pub struct ReplyEnvelope {
     /// The process that asked.
     pub boot: BootId,
     pub id: u64,
-    pub answer: Answer,
+    pub answer: MasterAnswer,
 }
 
 pub(crate) fn put_request(request: RequestEnvelope) -> pb::ClientRequest {
@@ -174,22 +174,22 @@ fn get_commit(commit: pb::Commit) -> Result<ForwardedCommit, WireError> {
 
 pub(crate) fn put_reply(reply: ReplyEnvelope) -> pb::ClientReply {
     let ReplyEnvelope { epoch, boot, id, answer } = reply;
-    let copy = if let Answer::SendRecords { copy } = answer { copy } else { 0 };
+    let copy = if let MasterAnswer::SendRecords { copy } = answer { copy } else { 0 };
     let numbers = |oids: Vec<Oid>| oids.into_iter().map(|oid| oid.0).collect();
     let answer = match answer {
-        Answer::Synced(seq) => PbAnswer::SyncedSeq(seq.0),
-        Answer::Committed(seq) => PbAnswer::CommittedSeq(seq.0),
-        Answer::Conflict { why, dead, changed_by } => {
+        MasterAnswer::Synced(seq) => PbAnswer::SyncedSeq(seq.0),
+        MasterAnswer::Committed(seq) => PbAnswer::CommittedSeq(seq.0),
+        MasterAnswer::Conflict { why, dead, changed_by } => {
             PbAnswer::Conflict(pb::Conflict { why, dead: numbers(dead), changed_by: changed_by.0 })
         }
-        Answer::SendTouched => PbAnswer::SendTouched(true),
-        Answer::SendRecords { .. } => PbAnswer::SendRecords(true),
-        Answer::Oids(oids) => PbAnswer::Oids(pb::OidGrant { oids: numbers(oids) }),
-        Answer::Reserved(seq) => PbAnswer::ReservedSeq(seq.0),
-        Answer::Root(seq) => PbAnswer::RootSeq(seq.0),
-        Answer::Refused(why) => PbAnswer::Refused(why),
-        Answer::RegisterFirst => PbAnswer::RegisterFirst(true),
-        Answer::Done => PbAnswer::Done(true),
+        MasterAnswer::SendTouched => PbAnswer::SendTouched(true),
+        MasterAnswer::SendRecords { .. } => PbAnswer::SendRecords(true),
+        MasterAnswer::Oids(oids) => PbAnswer::Oids(pb::OidGrant { oids: numbers(oids) }),
+        MasterAnswer::Reserved(seq) => PbAnswer::ReservedSeq(seq.0),
+        MasterAnswer::Root(seq) => PbAnswer::RootSeq(seq.0),
+        MasterAnswer::Refused(why) => PbAnswer::Refused(why),
+        MasterAnswer::RegisterFirst => PbAnswer::RegisterFirst(true),
+        MasterAnswer::Done => PbAnswer::Done(true),
     };
     pb::ClientReply { epoch: epoch.0, boot: boot.0, id, answer: Some(answer), copy }
 }
@@ -197,19 +197,19 @@ pub(crate) fn put_reply(reply: ReplyEnvelope) -> pb::ClientReply {
 pub fn reply(reply: pb::ClientReply) -> Result<ReplyEnvelope, WireError> {
     let oids = |numbers: Vec<u64>| numbers.into_iter().map(Oid).collect();
     let answer = match reply.answer.ok_or(WireError::Missing("the content of a reply"))? {
-        PbAnswer::SyncedSeq(seq) => Answer::Synced(Seq(seq)),
-        PbAnswer::CommittedSeq(seq) => Answer::Committed(Seq(seq)),
+        PbAnswer::SyncedSeq(seq) => MasterAnswer::Synced(Seq(seq)),
+        PbAnswer::CommittedSeq(seq) => MasterAnswer::Committed(Seq(seq)),
         PbAnswer::Conflict(pb::Conflict { why, dead, changed_by }) => {
-            Answer::Conflict { why, dead: oids(dead), changed_by: Seq(changed_by) }
+            MasterAnswer::Conflict { why, dead: oids(dead), changed_by: Seq(changed_by) }
         }
-        PbAnswer::SendTouched(_) => Answer::SendTouched,
-        PbAnswer::SendRecords(_) => Answer::SendRecords { copy: reply.copy },
-        PbAnswer::Oids(grant) => Answer::Oids(oids(grant.oids)),
-        PbAnswer::ReservedSeq(seq) => Answer::Reserved(Seq(seq)),
-        PbAnswer::RootSeq(seq) => Answer::Root(Seq(seq)),
-        PbAnswer::Refused(why) => Answer::Refused(why),
-        PbAnswer::RegisterFirst(_) => Answer::RegisterFirst,
-        PbAnswer::Done(_) => Answer::Done,
+        PbAnswer::SendTouched(_) => MasterAnswer::SendTouched,
+        PbAnswer::SendRecords(_) => MasterAnswer::SendRecords { copy: reply.copy },
+        PbAnswer::Oids(grant) => MasterAnswer::Oids(oids(grant.oids)),
+        PbAnswer::ReservedSeq(seq) => MasterAnswer::Reserved(Seq(seq)),
+        PbAnswer::RootSeq(seq) => MasterAnswer::Root(Seq(seq)),
+        PbAnswer::Refused(why) => MasterAnswer::Refused(why),
+        PbAnswer::RegisterFirst(_) => MasterAnswer::RegisterFirst,
+        PbAnswer::Done(_) => MasterAnswer::Done,
     };
     Ok(ReplyEnvelope { epoch: Epoch(reply.epoch), boot: BootId(reply.boot), id: reply.id, answer })
 }
@@ -260,17 +260,17 @@ mod tests {
             assert_eq!(request(put_request(sent.clone())), Ok(sent));
         }
         let answers = [
-            Answer::Synced(Seq(1)),
-            Answer::Committed(Seq(2)),
-            Answer::Conflict { why: "both".into(), dead: vec![Oid(3)], changed_by: Seq(4) },
-            Answer::SendTouched,
-            Answer::SendRecords { copy: 2 },
-            Answer::Oids(vec![Oid(5), Oid(6)]),
-            Answer::Reserved(Seq(7)),
-            Answer::Root(Seq(0)),
-            Answer::Refused("no".into()),
-            Answer::RegisterFirst,
-            Answer::Done,
+            MasterAnswer::Synced(Seq(1)),
+            MasterAnswer::Committed(Seq(2)),
+            MasterAnswer::Conflict { why: "both".into(), dead: vec![Oid(3)], changed_by: Seq(4) },
+            MasterAnswer::SendTouched,
+            MasterAnswer::SendRecords { copy: 2 },
+            MasterAnswer::Oids(vec![Oid(5), Oid(6)]),
+            MasterAnswer::Reserved(Seq(7)),
+            MasterAnswer::Root(Seq(0)),
+            MasterAnswer::Refused("no".into()),
+            MasterAnswer::RegisterFirst,
+            MasterAnswer::Done,
         ];
         for (id, answer) in (0..).zip(answers) {
             let sent = ReplyEnvelope { epoch, boot, id, answer };

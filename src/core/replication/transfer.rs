@@ -185,12 +185,12 @@ impl TransactionAssembler {
 
 /// Counts transferred bytes by the greatest position reached. Data that is transferred twice counts once.
 #[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
-pub(crate) struct TransferCounter {
+pub(crate) struct TransferredBytesCounter {
     best: Option<u64>,
     bytes: u64,
 }
 
-impl TransferCounter {
+impl TransferredBytesCounter {
     /// The transfer has reached this position, in bytes.
     pub fn is_at(&mut self, place: u64) {
         let best = self.best.unwrap_or(place);
@@ -286,7 +286,7 @@ mod tests {
 
     #[test]
     fn data_that_is_transferred_twice_counts_once() {
-        let mut moved = TransferCounter::default();
+        let mut moved = TransferredBytesCounter::default();
         moved.is_at(100);
         moved.is_at(130);
         moved.is_at(100);

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::delays::ASK_AGAIN_MS;
-use crate::durus::{Answer, BLOCK_SESSION, RequestToMaster, SessionAction, Sessions};
+use crate::durus::{BLOCK_SESSION, MasterAnswer, RequestToMaster, SessionAction, Sessions};
 use crate::mutants::{self, Mutant};
 use crate::types::{Epoch, Now};
 
@@ -47,8 +47,8 @@ impl UnansweredRequest {
         }
     }
 
-    /// Whether an `Answer::SendRecords` refers to the last copy of the commit. Several `CommitAgain` may have queued
-    /// behind an earlier copy, and each gets that answer. A master of 0.1.0 does not name the copy: `copy` is 0.
+    /// Whether a `MasterAnswer::SendRecords` refers to the last copy of the commit. Several `CommitAgain` may have
+    /// queued behind an earlier copy, and each gets that answer. A master of 0.1.0 does not name the copy: `copy` is 0.
     fn is_last(&self, copy: u32) -> bool {
         (self.is_questioned && [self.copies, 0].contains(&copy))
             || mutants::broken(Mutant::SentForEachAnswer)
@@ -57,7 +57,7 @@ impl UnansweredRequest {
 
 /// The requests that the master has not answered yet, by id, and whether the master knows the sessions.
 #[derive(Default, Serialize, Deserialize)]
-pub struct UnansweredRequests {
+pub struct PendingMasterRequests {
     open: BTreeMap<u64, UnansweredRequest>,
     /// The epoch whose master knows the sessions.
     registered: Option<Epoch>,
@@ -68,7 +68,7 @@ pub struct UnansweredRequests {
     pack: Option<u64>,
 }
 
-impl UnansweredRequests {
+impl PendingMasterRequests {
     pub fn add(&mut self, id: u64, ask: RequestToMaster) {
         if matches!(ask, RequestToMaster::Pack) {
             if self.pack.is_some_and(|id| self.open.contains_key(&id)) {
@@ -193,13 +193,13 @@ impl UnansweredRequests {
         &mut self,
         epoch: Epoch,
         id: u64,
-        answer: Answer,
+        answer: MasterAnswer,
         sessions: &mut Sessions,
         out: &mut Vec<SessionAction>,
-    ) -> Option<Answer> {
+    ) -> Option<MasterAnswer> {
         let asked = self.open.get_mut(&id)?;
         match answer {
-            Answer::RegisterFirst => {
+            MasterAnswer::RegisterFirst => {
                 // The master has not looked at the request. If it took an earlier copy, it recognises the commit by its
                 // id.
                 asked.sent = None;
@@ -207,13 +207,13 @@ impl UnansweredRequests {
                     self.register_again();
                 }
             }
-            Answer::SendRecords { copy } => {
+            MasterAnswer::SendRecords { copy } => {
                 if asked.is_last(copy) {
                     asked.sent = None;
                     self.fresh = true;
                 }
             }
-            Answer::SendTouched => {
+            MasterAnswer::SendTouched => {
                 if matches!(&asked.ask, RequestToMaster::Commit(commit) if commit.touched.is_none())
                 {
                     self.open.remove(&id);

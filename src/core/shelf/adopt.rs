@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use super::reader::hash_before;
 use super::{
-    Kind, OidMap, Opened, Scan, ScanItem, ScanResult, SealInfo, ShelfError, ShelfLoader, TornTail,
-    TxMeta, index_file, transaction,
+    OidMap, OpenedShelf, Scan, ScanItem, ScanResult, SealInfo, ShelfError, ShelfLoader, TornTail,
+    TransactionKind, TxMeta, index_file, transaction,
 };
 use crate::storage::{BlockSums, Disk, DiskFile};
 use crate::types::{Chain, CommitId, Epoch, Generation, Oid, Seq, Tip};
@@ -41,7 +41,7 @@ pub fn adopt(disk: &dyn Disk, name: &str) -> Result<Adopted, ShelfError> {
 
 /// A file that was verified in one pass, and adopted if it was plain.
 pub(crate) struct VerifiedFile {
-    pub opened: Opened,
+    pub opened: OpenedShelf,
     /// The file's length before the adoption.
     pub bytes: u64,
     sums: BlockSums,
@@ -140,7 +140,7 @@ fn seal(
     let seal = transaction::build(&before, &meta, &[]);
     file.write_at(at, &seal.bytes)?;
     file.sync()?;
-    let Kind::Seal(info) = meta.kind else { unreachable!("seal_after makes seals") };
+    let TransactionKind::Seal(info) = meta.kind else { unreachable!("seal_after makes seals") };
     let offset = at + seal.bytes.len() as u64;
     let tip = Tip { epoch: meta.epoch, seq: meta.seq, offset, chain: seal.chain };
     Ok(Adopted {
@@ -190,7 +190,7 @@ fn seal_after(scan: &Scan) -> Option<TxMeta> {
     };
     let previous_chain = tip.chain;
     Some(TxMeta {
-        kind: Kind::Seal(SealInfo { generation, cut: tip.seq, previous_chain }),
+        kind: TransactionKind::Seal(SealInfo { generation, cut: tip.seq, previous_chain }),
         epoch: tip.epoch,
         seq: tip.seq,
         time_us: scan.time_us(),
@@ -202,7 +202,7 @@ fn seal_after(scan: &Scan) -> Option<TxMeta> {
 pub(super) fn first_seal() -> TxMeta {
     let info = SealInfo { generation: Generation(1), cut: Seq(0), previous_chain: Chain::ZERO };
     TxMeta {
-        kind: Kind::Seal(info),
+        kind: TransactionKind::Seal(info),
         epoch: Epoch(0),
         seq: Seq(0),
         time_us: 0,

@@ -13,7 +13,7 @@ use super::ShelfError;
 use super::offset_map::OffsetMap;
 use super::open::ShelfLoader;
 use super::scan::BASE_START;
-use super::store::{Opened, Shelf};
+use super::store::{OpenedShelf, Shelf};
 use super::suspect_blocks::DamageReportingError;
 use super::transaction::u64_at;
 use crate::mutants::{self, Mutant};
@@ -42,7 +42,7 @@ fn open(disk: &dyn Disk, name: &str) -> Result<Option<Shelf>, ShelfError> {
     let base_end = BASE_START.saturating_add(u64_at(&head, 8).unwrap_or_default());
     let Some(map) = OffsetMap::open(&file, base_end)? else { return Ok(None) };
     let mut opening = ShelfLoader::skipping_base(disk, name, &map)?;
-    let Opened { shelf, torn: None } = opening.finish()? else { return Ok(None) };
+    let OpenedShelf { shelf, torn: None } = opening.finish()? else { return Ok(None) };
     let of = DataFileIdentity { generation: shelf.generation(), base_hash: shelf.base_hash() };
     let end = shelf.base_end();
     let Some(bad) = file.believe_saved(of, end, &[0..BASE_START, base_end..end])? else {

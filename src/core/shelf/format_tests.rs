@@ -4,7 +4,7 @@ use bytes::Bytes;
 use sha1::{Digest, Sha1};
 
 use super::testing::{get, plain_file, put};
-use super::{Kind, Shelf, TxMeta, adopt, build, parse};
+use super::{Shelf, TransactionKind, TxMeta, adopt, build, parse};
 use crate::storage::mem::MemDisk;
 use crate::types::{CommitId, Epoch, Oid, Seq};
 
@@ -32,7 +32,7 @@ fn the_example_is_a_valid_file_with_the_described_contents() {
     assert_eq!(opened.torn, None);
     let shelf = opened.shelf;
     assert_eq!((shelf.tip().seq, shelf.tip().epoch), (Seq(2), Epoch(7)));
-    assert_eq!(shelf.meta_at(Seq(1)).unwrap().unwrap().kind, Kind::EpochStart);
+    assert_eq!(shelf.meta_at(Seq(1)).unwrap().unwrap().kind, TransactionKind::EpochStart);
     let commit = shelf.meta_at(Seq(2)).unwrap().unwrap();
     assert_eq!(commit.time_us, 1_700_000_000_000_005);
     assert_eq!(commit.commit_id.0, std::array::from_fn(|at| at as u8 + 1));
@@ -55,10 +55,10 @@ fn the_code_writes_the_bytes_of_the_example() {
         bytes.extend_from_slice(&built.bytes);
     };
     let time = 1_700_000_000_000_000;
-    push(Kind::EpochStart, 1, time, CommitId::NONE, &[]);
+    push(TransactionKind::EpochStart, 1, time, CommitId::NONE, &[]);
     let id = CommitId(std::array::from_fn(|at| at as u8 + 1));
     let record = super::testing::record(2, b"two", &[0]);
-    push(Kind::Commit, 2, time + 5, id, &[(Oid(2), record)]);
+    push(TransactionKind::Commit, 2, time + 5, id, &[(Oid(2), record)]);
     assert_eq!(bytes, example());
 }
 

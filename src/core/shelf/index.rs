@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use roaring::RoaringTreemap;
 
-use super::RecordAt;
+use super::TxRecordLocation;
 use super::oid_map::OidMap;
 use super::saved_places::SavedRecordOffsets;
 use super::transaction::CHAIN_RECORD_LEN;
@@ -108,7 +108,7 @@ impl ObjectIndex {
     }
 
     /// Adds a transaction that begins at `offset`.
-    pub fn add(&mut self, offset: u64, records: &[RecordAt]) {
+    pub fn add(&mut self, offset: u64, records: &[TxRecordLocation]) {
         work::records(records.len());
         let garbage_before = self.garbage;
         if !records.is_empty() {
@@ -249,8 +249,8 @@ impl ObjectIndex {
 mod tests {
     use super::*;
 
-    fn record(oid: u64, len: u64) -> RecordAt {
-        RecordAt { oid: Oid(oid), offset: 8, len }
+    fn record(oid: u64, len: u64) -> TxRecordLocation {
+        TxRecordLocation { oid: Oid(oid), offset: 8, len }
     }
 
     #[test]

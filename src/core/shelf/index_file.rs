@@ -31,11 +31,13 @@ use serde::{Deserialize, Serialize};
 
 use self::stream::{ChecksummingReader, ChecksummingWriter};
 use super::index::ObjectIndex;
-use super::offset_map::{MapShape, OffsetMap};
+use super::offset_map::{OffsetMap, OffsetMapLayout};
 use super::open::BaseSummary;
 use super::saved_places::{OffsetPageWriter, PAGE, PageOidsAndChecksums, SavedRecordOffsets};
 use super::store::{RECENT_MAX, RecentChains, Shelf};
-use super::transaction::{CHAIN_RECORD_LEN, Kind, SEAL_RECORD_LEN, TxMeta, parse_chain_record};
+use super::transaction::{
+    CHAIN_RECORD_LEN, SEAL_RECORD_LEN, TransactionKind, TxMeta, parse_chain_record,
+};
 use super::{ScanResumePoint, ShelfError};
 use crate::mutants::{self, Mutant};
 use crate::storage::{BlockSums, Disk, DiskError, DiskFile};
@@ -131,7 +133,7 @@ fn encode(
     let (whole, rest) = sums.parts();
     out.list(whole, u32::to_be_bytes)?;
     out.bytes(&rest.to_be_bytes())?;
-    let MapShape { start, width, slots } = map.shape();
+    let OffsetMapLayout { start, width, slots } = map.shape();
     [start, width, slots].into_iter().try_for_each(|number| out.number(number))?;
     out.list(map.sums(), u32::to_be_bytes)?;
     out.number(shelf.base_records())?;
@@ -182,7 +184,8 @@ pub(super) fn read(
     }
     let whole = from.list(u32::from_be_bytes)?;
     let sums = BlockSums::from_parts(whole, u32::from_be_bytes(from.array()?), end)?;
-    let shape = MapShape { start: from.number()?, width: from.number()?, slots: from.number()? };
+    let shape =
+        OffsetMapLayout { start: from.number()?, width: from.number()?, slots: from.number()? };
     let map = OffsetMap::with_sums(file, shape, from.list(u32::from_be_bytes)?);
     let (base_records, garbage) = (from.number()?, from.number()?);
     let (used, unused) = (take_set(&mut from)?, take_set(&mut from)?);
@@ -194,7 +197,7 @@ pub(super) fn read(
     let bytes = from.finish()?;
 
     let seal = parse_chain_record(&seal_record).ok()?;
-    let Kind::Seal(info) = seal.0.kind else { return None };
+    let TransactionKind::Seal(info) = seal.0.kind else { return None };
     let recent = records.iter().map(|record| parse_chain_record(record).ok());
     let recent: RecentChains = recent.collect::<Option<_>>()?;
     let (last, chain) = *recent.back().unwrap_or(&seal);

@@ -8,7 +8,7 @@ use super::ShelfError;
 use super::index_file::{self, NewlySavedIndex};
 use super::open::ShelfLoader;
 use super::scan::Scan;
-use super::store::{Opened, Shelf};
+use super::store::{OpenedShelf, Shelf};
 use crate::mutants::{self, Mutant};
 use crate::storage::{BlockSums, Disk};
 use crate::types::Tip;
@@ -17,7 +17,7 @@ impl Shelf {
     /// Like `open`, but does not read the prefix that the saved index covers. From now on, its reads are checked with
     /// the index's checksums, also after an error: see `DiskFile::forget_sums`. None, without any effect, if no index
     /// fits, or if the file does not check its reads.
-    pub fn open_by_index(disk: &dyn Disk, name: &str) -> Result<Option<Opened>, ShelfError> {
+    pub fn open_by_index(disk: &dyn Disk, name: &str) -> Result<Option<OpenedShelf>, ShelfError> {
         let file = disk.open(name)?;
         let end = file.len()?;
         let prefix = file.is_checked().then(|| index_file::read(disk, &file, end));
@@ -69,7 +69,7 @@ impl IndexWriter {
                 self.opening.insert((opening, from))
             }
         };
-        let Some(Opened { shelf, .. }) = opening.step(budget)? else { return Ok(None) };
+        let Some(OpenedShelf { shelf, .. }) = opening.step(budget)? else { return Ok(None) };
         if shelf.tip() != self.until {
             return Err(opening.scan().corrupt("the transaction that was there has changed"));
         }

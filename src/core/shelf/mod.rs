@@ -60,7 +60,7 @@ pub(crate) use index_file::INDEX_UNFINISHED;
 pub use index_file::{INDEX, INDEX_BYTES_MIN, NewlySavedIndex, SavedIndexExtent};
 pub use indexing::IndexWriter;
 pub use moment::Moment;
-pub use offset_map::{MAP_HEAD, MapShape, OffsetMap, SlotValueGenerator};
+pub use offset_map::{MAP_HEAD, OffsetMap, OffsetMapLayout, SlotValueGenerator};
 pub use oid_map::OidMap;
 pub(crate) use open::ShelfLoader;
 pub use prefetch::{UncachedReadRequest, UncachedReadResult};
@@ -70,20 +70,20 @@ pub use record_cache::RECORD_CACHE_BYTES;
 pub use repair::{Repaired, find_flipped_bit, repair, repair_uncut};
 pub(crate) use saved_places::is_lost_page;
 pub use scan::{
-    Hashing, PREFIX, Progress, Scan, ScanItem, ScanResult, ScanResumePoint, TornTail,
+    IncrementalSha1, PREFIX, Scan, ScanItem, ScanResult, ScanResumePoint, ScanStepResult, TornTail,
     trailing_zeros,
 };
 use serde::{Deserialize, Serialize};
-pub use store::{Opened, Shelf};
+pub use store::{OpenedShelf, Shelf};
 pub(crate) use suspect_blocks::blocks_of;
 pub use suspect_blocks::{DamageReportingError, TransactionSpan};
 pub use transaction::{
-    BuiltTx, CHAIN_RECORD_LEN, ChainSoFar, Kind, PREAMBLE, ParsedTx, RecordAt, SEAL_RECORD_LEN,
-    SealInfo, TxBuilder, TxMeta, announced_len, build, check_chain, check_record, parse,
-    parse_chain_record, rechain, refs, split_transactions, verify,
+    BuiltTx, CHAIN_RECORD_LEN, ChainSoFar, PREAMBLE, ParsedTx, SEAL_RECORD_LEN, SealInfo,
+    TransactionKind, TxBuilder, TxMeta, TxRecordLocation, announced_len, build, check_chain,
+    check_record, parse, parse_chain_record, rechain, refs, split_transactions, verify,
 };
 pub(crate) use transaction::{RecordError, data, u64_at, verify_made};
-pub use verify::Verify;
+pub use verify::FileChainVerifier;
 pub(crate) use verify::VerifySummary;
 
 use crate::storage::DiskError;
@@ -193,9 +193,11 @@ pub mod testing;
 // The names under which 0.3.0 exported these.
 #[doc(hidden)]
 pub use self::{
-    DamageReportingError as Doubtful, IndexWriter as Indexing, NewlySavedIndex as Written,
-    ScanItem as Found, ScanResumePoint as Reached, TxBuilder as Building,
-    find_flipped_bit as turned_bit, reconstruct as restore,
+    DamageReportingError as Doubtful, FileChainVerifier as Verify, IncrementalSha1 as Hashing,
+    IndexWriter as Indexing, NewlySavedIndex as Written, OffsetMapLayout as MapShape,
+    OpenedShelf as Opened, ScanItem as Found, ScanResumePoint as Reached,
+    ScanStepResult as Progress, TransactionKind as Kind, TxBuilder as Building,
+    TxRecordLocation as RecordAt, find_flipped_bit as turned_bit, reconstruct as restore,
 };
 
 // The names under which 0.3.0 exported these.

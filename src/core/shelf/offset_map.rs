@@ -32,7 +32,7 @@ const READ: u64 = 1 << 16;
 
 /// Position and size of an offset map.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct MapShape {
+pub struct OffsetMapLayout {
     /// Offset of the map in its file, which is the end of the base transaction.
     pub start: u64,
     /// Bytes per slot, 1 to 8.
@@ -41,10 +41,10 @@ pub struct MapShape {
     pub slots: u64,
 }
 
-impl MapShape {
+impl OffsetMapLayout {
     /// The shape that stock Durus gives the map of a base that ends at `start` and has the greatest oid `max_oid`
     /// (None: no objects). Returns None if the map would not fit into any file.
-    pub fn new(start: u64, max_oid: Option<Oid>) -> Option<MapShape> {
+    pub fn new(start: u64, max_oid: Option<Oid>) -> Option<OffsetMapLayout> {
         let slots = match max_oid {
             Some(oid) => oid.0.checked_add(2)?,
             None => 0,
@@ -52,15 +52,15 @@ impl MapShape {
         // The width must also fit the number after the greatest value, so that no value has all bits set.
         let greatest = start.checked_add(slots)?.checked_add(1)?;
         let width = 8 - u64::from(greatest.leading_zeros()) / 8;
-        let shape = MapShape { start, width, slots };
+        let shape = OffsetMapLayout { start, width, slots };
         shape.checked_end()?;
         Some(shape)
     }
 
     /// Parses the head of the map at `start`; None if its numbers do not fit together.
-    pub fn parse(start: u64, head: &[u8]) -> Option<MapShape> {
+    pub fn parse(start: u64, head: &[u8]) -> Option<OffsetMapLayout> {
         let (bytes, width, slots) = (u64_at(head, 0)?, u64_at(head, 8)?, u64_at(head, 16)?);
-        let shape = MapShape { start, width, slots };
+        let shape = OffsetMapLayout { start, width, slots };
         let fits = (1..=8).contains(&width) && width.checked_mul(slots)?.checked_add(16)? == bytes;
         shape.checked_end().filter(|_| fits)?;
         Some(shape)
@@ -113,7 +113,7 @@ pub struct MapBlockChecksummer {
 }
 
 impl MapBlockChecksummer {
-    pub fn new(shape: &MapShape) -> MapBlockChecksummer {
+    pub fn new(shape: &OffsetMapLayout) -> MapBlockChecksummer {
         MapBlockChecksummer { block_len: shape.block_len(), done: Vec::new(), crc: 0, summed: 0 }
     }
 
@@ -142,13 +142,13 @@ impl MapBlockChecksummer {
 
 /// Computes the values of all slots in order: the offset of a record, or the link to another hole.
 pub struct SlotValueGenerator {
-    shape: MapShape,
+    shape: OffsetMapLayout,
     last_hole: u64,
 }
 
 impl SlotValueGenerator {
     /// Begins at the first slot of a map with this shape.
-    pub fn new(shape: MapShape) -> SlotValueGenerator {
+    pub fn new(shape: OffsetMapLayout) -> SlotValueGenerator {
         SlotValueGenerator { shape, last_hole: shape.slots.saturating_sub(1) }
     }
 
@@ -172,7 +172,7 @@ impl SlotValueGenerator {
 #[derive(Clone, Serialize, Deserialize)]
 pub struct OffsetMap {
     file: Arc<dyn DiskFile>,
-    shape: MapShape,
+    shape: OffsetMapLayout,
     sums: Arc<[u32]>,
 }
 
@@ -185,7 +185,7 @@ impl OffsetMap {
             return Ok(None);
         }
         file.read_at(start, &mut head)?;
-        let shape = MapShape::parse(start, &head).filter(|shape| shape.end() <= len);
+        let shape = OffsetMapLayout::parse(start, &head).filter(|shape| shape.end() <= len);
         let Some(shape) = shape else { return Ok(None) };
         let mut sums = MapBlockChecksummer::new(&shape);
         let mut reader = Reader::new(file.clone(), shape.end());
@@ -201,7 +201,7 @@ impl OffsetMap {
     /// A map whose bytes were verified and have the checksums `sums`.
     pub fn proved(
         file: &Arc<dyn DiskFile>,
-        shape: MapShape,
+        shape: OffsetMapLayout,
         sums: &MapBlockChecksummer,
     ) -> OffsetMap {
         OffsetMap { file: file.clone(), shape, sums: sums.finish() }
@@ -210,7 +210,7 @@ impl OffsetMap {
     /// Like `proved`, with checksums that `sums` has returned.
     pub(super) fn with_sums(
         file: &Arc<dyn DiskFile>,
-        shape: MapShape,
+        shape: OffsetMapLayout,
         sums: Vec<u32>,
     ) -> OffsetMap {
         OffsetMap { file: file.clone(), shape, sums: sums.into() }
@@ -220,7 +220,7 @@ impl OffsetMap {
         &self.sums
     }
 
-    pub(crate) fn shape(&self) -> MapShape {
+    pub(crate) fn shape(&self) -> OffsetMapLayout {
         self.shape
     }
 
@@ -411,7 +411,8 @@ mod tests {
     use crate::storage::mem::MemDisk;
 
     fn write(start: u64, records: &[(u64, u64)]) -> Vec<u8> {
-        let shape = MapShape::new(start, records.iter().map(|(oid, _)| Oid(*oid)).max()).unwrap();
+        let shape =
+            OffsetMapLayout::new(start, records.iter().map(|(oid, _)| Oid(*oid)).max()).unwrap();
         let mut bytes = shape.head().to_vec();
         let mut stitch = SlotValueGenerator::new(shape);
         for slot in 0..shape.slots {
@@ -457,12 +458,12 @@ mod tests {
     #[test]
     fn no_slot_has_all_bits_set() {
         // start + slots + 1 must fit
-        assert_eq!(MapShape::new(252, Some(Oid(0))).unwrap().width, 1);
-        assert_eq!(MapShape::new(253, Some(Oid(0))).unwrap().width, 2);
-        assert_eq!(MapShape::new(65_532, Some(Oid(0))).unwrap().width, 2);
-        assert_eq!(MapShape::new(65_533, Some(Oid(0))).unwrap().width, 3);
-        assert_eq!(MapShape::new(16, Some(Oid(u64::MAX - 1))), None);
-        assert_eq!(MapShape::new(16, Some(Oid(u64::MAX / 4))), None);
+        assert_eq!(OffsetMapLayout::new(252, Some(Oid(0))).unwrap().width, 1);
+        assert_eq!(OffsetMapLayout::new(253, Some(Oid(0))).unwrap().width, 2);
+        assert_eq!(OffsetMapLayout::new(65_532, Some(Oid(0))).unwrap().width, 2);
+        assert_eq!(OffsetMapLayout::new(65_533, Some(Oid(0))).unwrap().width, 3);
+        assert_eq!(OffsetMapLayout::new(16, Some(Oid(u64::MAX - 1))), None);
+        assert_eq!(OffsetMapLayout::new(16, Some(Oid(u64::MAX / 4))), None);
     }
 
     #[test]

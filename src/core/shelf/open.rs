@@ -6,10 +6,10 @@ use sha1::{Digest, Sha1};
 use super::adopt::first_seal;
 use super::index::ObjectIndex;
 use super::index_file::{IndexFileContents, SavedIndexExtent};
-use super::offset_map::{MapShape, OffsetMap};
+use super::offset_map::{OffsetMap, OffsetMapLayout};
 use super::reader::hash_before;
-use super::scan::{Hashing, PREFIX, Progress, Scan, ScanItem, ScanResult, TornTail};
-use super::store::{LoadedShelfParts, Opened, RecentChains, Shelf, remember};
+use super::scan::{IncrementalSha1, PREFIX, Scan, ScanItem, ScanResult, ScanStepResult, TornTail};
+use super::store::{LoadedShelfParts, OpenedShelf, RecentChains, Shelf, remember};
 use super::{ShelfError, TxMeta, transaction};
 use crate::storage::table_file::DataFileIdentity;
 use crate::storage::{BlockSums, Disk, DiskError, DiskFile, disk_space};
@@ -26,7 +26,7 @@ impl Shelf {
         }
         let unfinished = format!("{name}.new");
         let file = disk.create(&unfinished)?;
-        let empty_map = MapShape::new(16, None).expect("an empty map fits");
+        let empty_map = OffsetMapLayout::new(16, None).expect("an empty map fits");
         file.write_at(0, &[&PREFIX[..], &[0; 8], &empty_map.head()].concat())?;
         let before = hash_before(&file, empty_map.end())?;
         let seal = transaction::build(&before, &first_seal(), &[]);
@@ -38,7 +38,7 @@ impl Shelf {
     }
 
     /// Reads, verifies and indexes the whole file. `ShelfLoader` does the same in steps.
-    pub fn open(disk: &dyn Disk, name: &str) -> Result<Opened, ShelfError> {
+    pub fn open(disk: &dyn Disk, name: &str) -> Result<OpenedShelf, ShelfError> {
         ShelfLoader::new(disk, name)?.finish()
     }
 
@@ -48,7 +48,7 @@ impl Shelf {
     pub fn open_proved(
         disk: &dyn Disk,
         name: &str,
-    ) -> Result<(Opened, Option<ShelfError>), ShelfError> {
+    ) -> Result<(OpenedShelf, Option<ShelfError>), ShelfError> {
         Shelf::open_proved_by(disk, name, Box::new(Sha1::new()))
     }
 
@@ -56,8 +56,8 @@ impl Shelf {
     pub fn open_proved_by(
         disk: &dyn Disk,
         name: &str,
-        hashing: Box<dyn Hashing>,
-    ) -> Result<(Opened, Option<ShelfError>), ShelfError> {
+        hashing: Box<dyn IncrementalSha1>,
+    ) -> Result<(OpenedShelf, Option<ShelfError>), ShelfError> {
         let mut opening = ShelfLoader::new(disk, name)?;
         opening.scan = opening.scan.hashed_by(hashing);
         let damage = loop {
@@ -185,7 +185,7 @@ impl ShelfLoader {
     }
 
     /// Runs to the end.
-    pub fn finish(&mut self) -> Result<Opened, ShelfError> {
+    pub fn finish(&mut self) -> Result<OpenedShelf, ShelfError> {
         loop {
             if let Some(opened) = self.step(u64::MAX)? {
                 return Ok(opened);
@@ -204,7 +204,7 @@ impl ShelfLoader {
     }
 
     /// Reads about `budget` bytes more. Must not be called again after `Some` or an error.
-    pub fn step(&mut self, budget: u64) -> Result<Option<Opened>, ShelfError> {
+    pub fn step(&mut self, budget: u64) -> Result<Option<OpenedShelf>, ShelfError> {
         self.advance(budget, |_| {})?.map(|end| self.opened(end)).transpose()
     }
 
@@ -236,29 +236,29 @@ impl ShelfLoader {
             }
         })?;
         match progress {
-            Progress::More => Ok(None),
-            Progress::Stopped => unreachable!("the scan has no seq to stop at"),
-            Progress::End(end) => Ok(Some(end)),
+            ScanStepResult::More => Ok(None),
+            ScanStepResult::Stopped => unreachable!("the scan has no seq to stop at"),
+            ScanStepResult::End(end) => Ok(Some(end)),
         }
     }
 
     /// The second half of `step`, which builds the result when the scan has ended.
-    pub(super) fn opened(&mut self, end: ScanResult) -> Result<Opened, ShelfError> {
+    pub(super) fn opened(&mut self, end: ScanResult) -> Result<OpenedShelf, ShelfError> {
         if let Some(offset) = end.foreign {
             return Err(ShelfError::ForeignTail { name: self.name.clone(), offset });
         }
-        Ok(Opened { shelf: self.shelf()?, torn: end.torn })
+        Ok(OpenedShelf { shelf: self.shelf()?, torn: end.torn })
     }
 
     /// After `step` has found that the file is corrupt: opens the part before the damage, and reports the rest as torn.
     /// None if that part has no seal, or if unchained transactions follow it.
-    pub fn proved(&mut self) -> Result<Option<Opened>, ShelfError> {
+    pub fn proved(&mut self) -> Result<Option<OpenedShelf>, ShelfError> {
         let Some((_, tip)) = self.scan.sealed().filter(|_| !self.scan.in_foreign()) else {
             return Ok(None);
         };
         let len = self.scan.position().1 - tip.offset;
         let torn = Some(TornTail { offset: tip.offset, len }).filter(|torn| torn.len > 0);
-        Ok(Some(Opened { shelf: self.shelf()?, torn }))
+        Ok(Some(OpenedShelf { shelf: self.shelf()?, torn }))
     }
 
     fn shelf(&mut self) -> Result<Shelf, ShelfError> {

@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 pub use compare::{COMPARED_BYTES_MAX, Differences};
-pub use merge::Merge;
+pub use merge::DamagedFileMerge;
 pub(crate) use mixtures::flipped_bit;
 pub use saved::{FilePatches, RESTORED};
 use serde::{Deserialize, Serialize};
@@ -95,7 +95,7 @@ pub enum ReconstructJob {
     /// Looks for the right bytes among the differing blocks of each copy.
     Merge(ReconstructTarget, Vec<Patches>),
     /// `Merge` after its first step.
-    Merging(Box<Merge>),
+    Merging(Box<DamagedFileMerge>),
     /// Saves the result for the next start.
     Save {
         /// The file that was reconstructed.
@@ -132,7 +132,7 @@ impl ReconstructJob {
                 Some(ReconstructOutcome::Compared(compare::differences(&*copy, range, sums)?))
             }
             ReconstructJob::Merge(damaged, copies) => {
-                let merge = Merge::new(disk, damaged, std::mem::take(copies))?;
+                let merge = DamagedFileMerge::new(disk, damaged, std::mem::take(copies))?;
                 *self = ReconstructJob::Merging(Box::new(merge));
                 None
             }
@@ -160,7 +160,7 @@ pub fn from_copies(
     let damaged = ReconstructTarget::Kept(kept.clone());
     let ours = image::of(disk, &damaged)?;
     let copies = copies.iter().map(|copy| compare::all_differences(&*ours, &**copy));
-    let mut merge = Merge::new(disk, &damaged, copies.collect::<Result<_, _>>()?)?;
+    let mut merge = DamagedFileMerge::new(disk, &damaged, copies.collect::<Result<_, _>>()?)?;
     loop {
         let Some(merged) = merge.step()? else { continue };
         if let MergeOutcome::Whole(restored) = &merged {
@@ -173,8 +173,8 @@ pub fn from_copies(
 // The names under which 0.3.0 exported these.
 #[doc(hidden)]
 pub use self::{
-    FilePatches as Restored, MergeOutcome as Merged, ReconstructJob as Work,
-    ReconstructOutcome as Done, ReconstructTarget as Damaged,
+    DamagedFileMerge as Merge, FilePatches as Restored, MergeOutcome as Merged,
+    ReconstructJob as Work, ReconstructOutcome as Done, ReconstructTarget as Damaged,
 };
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use super::store::Shelf;
 use super::transaction::{announced_len, check_chain, verify};
 use super::{ScanResult, ShelfError, TornTail, blocks_of};
 use crate::storage::block_repair::{BLOCK_LINE, BlockPatch, apply_patch, read_unchecked};
-use crate::storage::task::{DiskTask, TaskDone, perform};
+use crate::storage::task::{DiskTask, DiskTaskResult, perform};
 use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile};
 use crate::types::{Chain, Tip};
 
@@ -251,7 +251,7 @@ fn first_seal(file: &Arc<dyn DiskFile>) -> Option<(u64, Tip)> {
                 seal.get_or_insert((offset, tip));
             }
         });
-        if !matches!(step, Ok(super::Progress::More)) {
+        if !matches!(step, Ok(super::ScanStepResult::More)) {
             break;
         }
     }
@@ -382,7 +382,10 @@ fn write(
             &format!("file {name}\n"),
         );
         match perform(disk, vec![(0, DiskTask::Mend(patch))]).pop() {
-            Some((_, Ok(TaskDone::Mended(crate::storage::block_repair::RepairOutcome::Done)))) => {}
+            Some((
+                _,
+                Ok(DiskTaskResult::Mended(crate::storage::block_repair::RepairOutcome::Done)),
+            )) => {}
             Some((_, Err(error))) => return Err(error.into()),
             _ => {
                 let why = std::io::Error::other("the written bytes cannot be read back");

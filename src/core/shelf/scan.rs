@@ -10,11 +10,11 @@ use sha1::{Digest, Sha1};
 
 use super::ShelfError;
 use super::moment::Moment;
-use super::offset_map::{MapBlockChecksummer, MapShape, OffsetMap};
+use super::offset_map::{MapBlockChecksummer, OffsetMap, OffsetMapLayout};
 use super::reader::{READ, Reader, sum_before};
 use super::transaction::{
-    CHAIN_RECORD_LEN, Kind, RecordAt, SEAL_RECORD_LEN, SealInfo, TxError, TxMeta, check_chain,
-    parse_chain_record, parse_into, parse_plain_into, u64_at,
+    CHAIN_RECORD_LEN, SEAL_RECORD_LEN, SealInfo, TransactionKind, TxError, TxMeta,
+    TxRecordLocation, check_chain, parse_chain_record, parse_into, parse_plain_into, u64_at,
 };
 use crate::milestones::{self, WholeFilePassKind};
 use crate::storage::{BlockSums, DiskError, DiskFile};
@@ -46,7 +46,7 @@ pub enum ScanItem<'a> {
         /// Its length.
         bytes: u64,
         /// Its object records.
-        records: &'a [RecordAt],
+        records: &'a [TxRecordLocation],
     },
     /// A seal whose chain matches everything before it.
     Seal {
@@ -64,7 +64,7 @@ pub enum ScanItem<'a> {
         /// The whole transaction.
         bytes: &'a [u8],
         /// Its object records.
-        records: &'a [RecordAt],
+        records: &'a [TxRecordLocation],
         /// The fields of its chain record.
         meta: TxMeta,
         /// The position at its end.
@@ -93,7 +93,7 @@ impl ScanResumePoint {
 }
 
 /// Whether a scan has ended after a step.
-pub enum Progress {
+pub enum ScanStepResult {
     /// The scan needs another step.
     More,
     /// The scan has reached `stop_after`.
@@ -122,14 +122,14 @@ enum ChecksumMode {
 }
 
 /// Computes a SHA-1 of consecutive bytes, at once or on another thread.
-pub trait Hashing: Send {
+pub trait IncrementalSha1: Send {
     /// Adds the next bytes of the file to the hash.
     fn update(&mut self, bytes: &[u8]);
     /// The hash of all bytes so far.
     fn hash(&mut self) -> Chain;
 }
 
-impl Hashing for Sha1 {
+impl IncrementalSha1 for Sha1 {
     fn update(&mut self, bytes: &[u8]) {
         Digest::update(self, bytes);
     }
@@ -148,9 +148,9 @@ pub struct Scan {
     at: u64,
     base_end: u64,
     base_records: u64,
-    map: Option<(MapShape, MapBlockChecksummer)>,
+    map: Option<(OffsetMapLayout, MapBlockChecksummer)>,
     /// The hash of all bytes before `at`; None after a seal, or if no seal is expected.
-    whole: Option<Box<dyn Hashing>>,
+    whole: Option<Box<dyn IncrementalSha1>>,
     summing: ChecksumMode,
     /// The base is not read, and the chain of its seal is not checked: the caller verifies them.
     skips_base: bool,
@@ -169,7 +169,7 @@ pub struct Scan {
     stop_after: Option<Seq>,
     /// The scan stops before the first chained transaction that is later than this.
     moment: Option<Moment>,
-    records: Vec<RecordAt>,
+    records: Vec<TxRecordLocation>,
 }
 
 impl Scan {
@@ -283,7 +283,7 @@ impl Scan {
     }
 
     /// Computes the hash of all bytes with `hashing`.
-    pub fn hashed_by(mut self, hashing: Box<dyn Hashing>) -> Scan {
+    pub fn hashed_by(mut self, hashing: Box<dyn IncrementalSha1>) -> Scan {
         if self.whole.is_some() {
             self.whole = Some(hashing);
         }
@@ -345,9 +345,9 @@ impl Scan {
     ) -> Result<ScanResult, ShelfError> {
         loop {
             match self.step(u64::MAX, visit)? {
-                Progress::More => {}
-                Progress::Stopped => return Ok(ScanResult { torn: None, foreign: None }),
-                Progress::End(end) => return Ok(end),
+                ScanStepResult::More => {}
+                ScanStepResult::Stopped => return Ok(ScanResult { torn: None, foreign: None }),
+                ScanStepResult::End(end) => return Ok(end),
             }
         }
     }
@@ -357,7 +357,7 @@ impl Scan {
         &mut self,
         budget: u64,
         visit: &mut dyn FnMut(ScanItem<'_>),
-    ) -> Result<Progress, ShelfError> {
+    ) -> Result<ScanStepResult, ShelfError> {
         let progress = self.walk(budget, visit);
         // Also after an error, since the part before the error is verified.
         self.vouch();
@@ -368,7 +368,7 @@ impl Scan {
         &mut self,
         budget: u64,
         visit: &mut dyn FnMut(ScanItem<'_>),
-    ) -> Result<Progress, ShelfError> {
+    ) -> Result<ScanStepResult, ShelfError> {
         let until = self.at.saturating_add(budget);
         loop {
             match self.phase {
@@ -377,15 +377,15 @@ impl Scan {
                 ScanPhase::Map => self.pass_map(until)?,
                 ScanPhase::Tail => {
                     if self.stops_here()? || self.is_past()? {
-                        return Ok(Progress::Stopped);
+                        return Ok(ScanStepResult::Stopped);
                     }
                     if let Some(end) = self.transaction(visit)? {
-                        return Ok(Progress::End(end));
+                        return Ok(ScanStepResult::End(end));
                     }
                 }
             }
             if self.at >= until {
-                return Ok(Progress::More);
+                return Ok(ScanStepResult::More);
             }
         }
     }
@@ -470,7 +470,9 @@ impl Scan {
             Ok((meta, chain, _)) => {
                 let tip = Tip { epoch: meta.epoch, seq: meta.seq, offset: end, chain };
                 let end = match meta.kind {
-                    Kind::Seal(info) => self.seal(info, meta, tip, visit).map(|()| None)?,
+                    TransactionKind::Seal(info) => {
+                        self.seal(info, meta, tip, visit).map(|()| None)?
+                    }
                     _ => self.chained(meta, tip, visit)?,
                 };
                 self.last_empty = None;

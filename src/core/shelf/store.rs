@@ -28,7 +28,7 @@ use super::suspect_blocks::SuspectBlocks;
 use super::transaction::{
     self, CHAIN_RECORD_LEN, ParsedTx, SealInfo, TxMeta, parse_chain_record, u64_at,
 };
-use super::{RecordAt, ShelfError};
+use super::{ShelfError, TxRecordLocation};
 use crate::mutants::{self, Mutant};
 use crate::replay_log;
 use crate::storage::DiskFile;
@@ -111,7 +111,7 @@ pub struct Shelf {
 struct UnindexedTx {
     offset: u64,
     meta: TxMeta,
-    records: Vec<RecordAt>,
+    records: Vec<TxRecordLocation>,
 }
 
 /// Appended bytes that may not be in the file yet.
@@ -147,7 +147,7 @@ pub(super) struct LoadedShelfParts {
 
 /// The result of `Shelf::open`.
 #[derive(Serialize, Deserialize)]
-pub struct Opened {
+pub struct OpenedShelf {
     /// The file with its index, up to its last complete transaction.
     pub shelf: Shelf,
     /// The file ends inside its last transaction. Call `Shelf::cut_torn` before anything is appended.
@@ -377,7 +377,7 @@ impl Shelf {
     /// are applied to everything that other nodes send.
     pub fn check_next(&self, tx: &ParsedTx) -> Result<(), TxOrderViolation> {
         let TxMeta { kind, epoch, seq, time_us, .. } = tx.meta;
-        if let transaction::Kind::Seal(_) = kind {
+        if let transaction::TransactionKind::Seal(_) = kind {
             return Err(TxOrderViolation::Seal { seq, after: self.tip });
         }
         if self.tip.seq.0.checked_add(1) != Some(seq.0) || epoch < self.tip.epoch {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Kind, MapShape, Shelf, SlotValueGenerator, TxMeta, build, parse};
+use super::{OffsetMapLayout, Shelf, SlotValueGenerator, TransactionKind, TxMeta, build, parse};
 use crate::storage::Disk;
 use crate::storage::mem::MemDisk;
 use crate::types::{CommitId, Oid, Seq};
@@ -39,7 +39,7 @@ pub fn plain_file(base: Objects<'_>, transactions: &[Objects<'_>]) -> Vec<u8> {
     let len = bytes.len() as u64 - 16;
     bytes[8..16].copy_from_slice(&len.to_be_bytes());
     let max = offsets.iter().map(|(oid, _)| Oid(*oid)).max();
-    let shape = MapShape::new(bytes.len() as u64, max).unwrap();
+    let shape = OffsetMapLayout::new(bytes.len() as u64, max).unwrap();
     bytes.extend_from_slice(&shape.head());
     let mut stitch = SlotValueGenerator::new(shape);
     for slot in 0..shape.slots {
@@ -75,10 +75,10 @@ pub fn get(disk: &MemDisk, name: &str) -> Vec<u8> {
 }
 
 /// Appends a commit or an epoch start that follows the tip. It is not written or indexed.
-pub fn append(shelf: &mut Shelf, kind: Kind, objects: Objects<'_>) -> Bytes {
+pub fn append(shelf: &mut Shelf, kind: TransactionKind, objects: Objects<'_>) -> Bytes {
     let tip = shelf.tip();
     let epoch = match kind {
-        Kind::EpochStart => tip.epoch.next(),
+        TransactionKind::EpochStart => tip.epoch.next(),
         _ => tip.epoch,
     };
     let seq = tip.seq.next();
@@ -96,7 +96,7 @@ pub fn append(shelf: &mut Shelf, kind: Kind, objects: Objects<'_>) -> Bytes {
 /// Appends, writes and indexes a commit.
 pub fn commit(shelf: &mut Shelf, objects: Objects<'_>) -> Seq {
     let at = shelf.tip().offset;
-    let bytes = append(shelf, Kind::Commit, objects);
+    let bytes = append(shelf, TransactionKind::Commit, objects);
     shelf.file().write_at(at, &bytes).unwrap();
     shelf.written_to(shelf.tip().offset);
     let seq = shelf.tip().seq;

@@ -48,7 +48,7 @@ pub struct SealInfo {
 
 /// The kind of a transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Kind {
+pub enum TransactionKind {
     /// Its chain covers everything before it in the file. It contains no objects.
     Seal(SealInfo),
     /// A client's commit.
@@ -61,7 +61,7 @@ pub enum Kind {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct TxMeta {
     /// Whether it is a commit, an epoch start or a seal.
-    pub kind: Kind,
+    pub kind: TransactionKind,
     /// The epoch of the master that wrote it.
     pub epoch: Epoch,
     /// The transaction's number, without gaps through all generations.
@@ -86,7 +86,7 @@ impl TxMeta {
 
     /// Whether this is the seal of a restore. Its base takes effect only with the first transaction of a later epoch.
     pub fn is_restore(&self) -> bool {
-        matches!(self.kind, Kind::Seal(_)) && self.commit_id.0.starts_with(RESTORED)
+        matches!(self.kind, TransactionKind::Seal(_)) && self.commit_id.0.starts_with(RESTORED)
     }
 
     /// For the seal of a restore, the transaction whose state was restored; 0 if that belongs to another history.
@@ -110,7 +110,7 @@ pub struct BuiltTx {
 
 /// The location of an object record within its transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct RecordAt {
+pub struct TxRecordLocation {
     /// The object whose state the record has.
     pub oid: Oid,
     /// Bytes from the beginning of the transaction to the record's length field.
@@ -119,7 +119,7 @@ pub struct RecordAt {
     pub len: u64,
 }
 
-impl RecordAt {
+impl TxRecordLocation {
     /// The pack-record, as a client sent it. `tx` is the transaction from which this was parsed.
     pub fn record<'a>(&self, tx: &'a [u8]) -> &'a [u8] {
         let start = self.offset as usize + 16;
@@ -137,7 +137,7 @@ pub struct ParsedTx {
     /// Length of the whole transaction, with its length field.
     pub len: u64,
     /// The object records in the order sent, without the chain record.
-    pub records: Vec<RecordAt>,
+    pub records: Vec<TxRecordLocation>,
 }
 
 impl ParsedTx {
@@ -190,11 +190,11 @@ pub enum RecordError {
 /// `check_record`.
 pub fn build(prev: &Chain, meta: &TxMeta, records: &[(Oid, Bytes)]) -> BuiltTx {
     let tail = match meta.kind {
-        Kind::Seal(_) => SEAL_RECORD_LEN,
-        Kind::Commit | Kind::EpochStart => CHAIN_RECORD_LEN,
+        TransactionKind::Seal(_) => SEAL_RECORD_LEN,
+        TransactionKind::Commit | TransactionKind::EpochStart => CHAIN_RECORD_LEN,
     };
     assert!(
-        matches!(meta.kind, Kind::Commit) || records.is_empty(),
+        matches!(meta.kind, TransactionKind::Commit) || records.is_empty(),
         "only a commit holds objects: {meta:?}"
     );
     let mut building = TxBuilder::with_tail(prev, records, tail);
@@ -275,9 +275,9 @@ impl TxBuilder {
 /// Appends a chain record without its last 20 bytes, the chain.
 fn push_chain_record(bytes: &mut Vec<u8>, meta: &TxMeta, record_len: usize) {
     let kind = match meta.kind {
-        Kind::Seal(_) => KIND_SEAL,
-        Kind::Commit => KIND_COMMIT,
-        Kind::EpochStart => KIND_EPOCH_START,
+        TransactionKind::Seal(_) => KIND_SEAL,
+        TransactionKind::Commit => KIND_COMMIT,
+        TransactionKind::EpochStart => KIND_EPOCH_START,
     };
     bytes.extend_from_slice(&(record_len as u64 - 8).to_be_bytes());
     bytes.extend_from_slice(&Oid::CHAIN.0.to_be_bytes());
@@ -290,7 +290,7 @@ fn push_chain_record(bytes: &mut Vec<u8>, meta: &TxMeta, record_len: usize) {
     bytes.extend_from_slice(&meta.seq.0.to_be_bytes());
     bytes.extend_from_slice(&meta.time_us.to_be_bytes());
     bytes.extend_from_slice(&meta.commit_id.0);
-    if let Kind::Seal(seal) = meta.kind {
+    if let TransactionKind::Seal(seal) = meta.kind {
         bytes.extend_from_slice(&seal.generation.0.to_be_bytes());
         bytes.extend_from_slice(&seal.cut.0.to_be_bytes());
         bytes.extend_from_slice(&seal.previous_chain.0);
@@ -432,7 +432,7 @@ pub fn refs(record: &[u8]) -> Result<impl Iterator<Item = Oid> + use<'_>, Record
 /// Like `parse`, with a list that the caller reuses.
 pub fn parse_into(
     bytes: &[u8],
-    records: &mut Vec<RecordAt>,
+    records: &mut Vec<TxRecordLocation>,
 ) -> Result<(TxMeta, Chain, u64), TxError> {
     let tx = &bytes[..whole_len(bytes)?];
     walk(tx, records)?;
@@ -445,7 +445,7 @@ pub fn parse_into(
         let checked = check_record(at.oid, at.record(tx));
         checked.map_err(|why| TxError::Record { oid: at.oid, why })?;
     }
-    if !matches!(meta.kind, Kind::Commit) && !records.is_empty() {
+    if !matches!(meta.kind, TransactionKind::Commit) && !records.is_empty() {
         return Err(TxError::ChainRecord("a transaction of this kind holds no objects"));
     }
     Ok((meta, chain, tx.len() as u64))
@@ -453,7 +453,7 @@ pub fn parse_into(
 
 /// Lists the records of a transaction of stock Durus. Fails if the transaction resembles a chained transaction, because
 /// then it is a chained transaction that has been damaged.
-pub fn parse_plain_into(bytes: &[u8], records: &mut Vec<RecordAt>) -> Result<u64, TxError> {
+pub fn parse_plain_into(bytes: &[u8], records: &mut Vec<TxRecordLocation>) -> Result<u64, TxError> {
     let tx = &bytes[..whole_len(bytes)?];
     walk(tx, records)?;
     for at in records.iter() {
@@ -469,7 +469,7 @@ pub fn parse_plain_into(bytes: &[u8], records: &mut Vec<RecordAt>) -> Result<u64
 }
 
 /// Lists the object records of a transaction that was checked before, chained or not.
-pub fn list_records(tx: &[u8], records: &mut Vec<RecordAt>) -> Result<(), TxError> {
+pub fn list_records(tx: &[u8], records: &mut Vec<TxRecordLocation>) -> Result<(), TxError> {
     walk(tx, records)?;
     records.retain(|record| record.oid != Oid::CHAIN);
     Ok(())
@@ -501,7 +501,7 @@ fn whole_len(bytes: &[u8]) -> Result<usize, TxError> {
 }
 
 /// Lists all records of `tx`, including the chain record. They must fill `tx` exactly.
-fn walk(tx: &[u8], records: &mut Vec<RecordAt>) -> Result<(), TxError> {
+fn walk(tx: &[u8], records: &mut Vec<TxRecordLocation>) -> Result<(), TxError> {
     records.clear();
     let mut at = 8;
     while at < tx.len() {
@@ -511,7 +511,7 @@ fn walk(tx: &[u8], records: &mut Vec<RecordAt>) -> Result<(), TxError> {
         if len < 8 || len > (tx.len() - at - 8) as u64 {
             return Err(bad);
         }
-        records.push(RecordAt { oid, offset: at as u64, len });
+        records.push(TxRecordLocation { oid, offset: at as u64, len });
         at += 8 + len as usize;
     }
     work::records(records.len());
@@ -553,13 +553,13 @@ fn parse_meta(rest: &mut FixedFieldReader<'_>) -> Option<TxMeta> {
     let time_us = rest.number()?;
     let commit_id = CommitId(rest.take()?);
     let kind = match kind {
-        KIND_SEAL => Kind::Seal(SealInfo {
+        KIND_SEAL => TransactionKind::Seal(SealInfo {
             generation: Generation(rest.number()?),
             cut: Seq(rest.number()?),
             previous_chain: Chain(rest.take()?),
         }),
-        KIND_COMMIT => Kind::Commit,
-        KIND_EPOCH_START => Kind::EpochStart,
+        KIND_COMMIT => TransactionKind::Commit,
+        KIND_EPOCH_START => TransactionKind::EpochStart,
         _ => return None,
     };
     Some(TxMeta { kind, epoch, seq, time_us, commit_id })
@@ -585,12 +585,12 @@ pub fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
     bytes.get(at..)?.first_chunk().map(|bytes| u64::from_be_bytes(*bytes))
 }
 
-impl fmt::Display for Kind {
+impl fmt::Display for TransactionKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
-            Kind::Seal(_) => "seal",
-            Kind::Commit => "commit",
-            Kind::EpochStart => "epoch start",
+            TransactionKind::Seal(_) => "seal",
+            TransactionKind::Commit => "commit",
+            TransactionKind::EpochStart => "epoch start",
         })
     }
 }

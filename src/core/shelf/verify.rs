@@ -3,13 +3,13 @@
 use serde::{Deserialize, Serialize};
 
 use super::ShelfError;
-use super::scan::{Progress, Scan, ScanItem};
+use super::scan::{Scan, ScanItem, ScanStepResult};
 use crate::storage::Disk;
 use crate::types::{Generation, Tip};
 
 /// Verifies a file from its beginning up to a transaction that it contained when the verification started. Later
 /// transactions may be appended in the meantime.
-pub struct Verify {
+pub struct FileChainVerifier {
     name: String,
     until: Tip,
     scan: Option<Scan>,
@@ -23,10 +23,10 @@ pub struct VerifySummary {
     pub tip: Tip,
 }
 
-impl Verify {
+impl FileChainVerifier {
     /// `until` is a transaction of the file `name` that is on the disk and will never be cut off.
-    pub fn new(name: String, until: Tip) -> Verify {
-        Verify { name, until, scan: None }
+    pub fn new(name: String, until: Tip) -> FileChainVerifier {
+        FileChainVerifier { name, until, scan: None }
     }
 
     /// Bytes read so far.
@@ -51,8 +51,8 @@ impl Verify {
             None => self.scan.insert(Scan::up_to(disk.open(&self.name)?, self.until.offset)),
         };
         match scan.step(budget, &mut |_: ScanItem<'_>| {})? {
-            Progress::More => Ok(None),
-            Progress::Stopped | Progress::End(_) => match scan.sealed() {
+            ScanStepResult::More => Ok(None),
+            ScanStepResult::Stopped | ScanStepResult::End(_) => match scan.sealed() {
                 Some((seal, tip)) if tip == self.until => {
                     Ok(Some(VerifySummary { generation: seal.generation, tip }))
                 }
@@ -70,7 +70,7 @@ mod tests {
     use crate::storage::mem::MemDisk;
 
     fn run(disk: &MemDisk, until: Tip) -> Result<VerifySummary, ShelfError> {
-        let mut verify = Verify::new("f".into(), until);
+        let mut verify = FileChainVerifier::new("f".into(), until);
         loop {
             if let Some(verified) = verify.step(disk, 100)? {
                 assert_eq!(verify.permille(), 1000);

@@ -153,7 +153,7 @@ pub use self::{BlockPatch as Mend, RepairOutcome as Mended, read_unchecked as as
 mod tests {
     use super::*;
     use crate::storage::mem::MemDisk;
-    use crate::storage::task::{DiskTask, TaskDone, perform as perform_tasks};
+    use crate::storage::task::{DiskTask, DiskTaskResult, perform as perform_tasks};
 
     fn damaged(disk: &MemDisk) -> Arc<dyn DiskFile> {
         let file = disk.create("data").unwrap();
@@ -170,7 +170,7 @@ mod tests {
             header: "why\n".into(),
         };
         match perform_tasks(disk, vec![(1, DiskTask::Mend(work))]).pop().unwrap().1.unwrap() {
-            TaskDone::Mended(mended) => mended,
+            DiskTaskResult::Mended(mended) => mended,
             _ => panic!("not a repair"),
         }
     }

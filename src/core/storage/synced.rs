@@ -67,7 +67,7 @@ enum SlotsToOverwrite {
 }
 
 /// The newest record and its place.
-struct NewestRecord {
+struct NewestSyncedRecord {
     slot: usize,
     count: u64,
     note: SyncedPosition,
@@ -133,7 +133,7 @@ pub fn noted(disk: &dyn Disk, generation: Generation) -> Result<u64, DiskError> 
     Ok(note.map_or(0, |note| note.offset))
 }
 
-fn newest(disk: &dyn Disk) -> Result<Option<NewestRecord>, DiskError> {
+fn newest(disk: &dyn Disk) -> Result<Option<NewestSyncedRecord>, DiskError> {
     if !disk.exists(SYNCED)? {
         return Ok(None);
     }
@@ -141,11 +141,11 @@ fn newest(disk: &dyn Disk) -> Result<Option<NewestRecord>, DiskError> {
     let mut bytes = vec![0; file.len()?.min(2 * SLOT_LEN as u64) as usize];
     file.read_at(0, &mut bytes)?;
     if bytes.len() <= OLD_LEN {
-        return Ok(decode_old(&bytes).map(|note| NewestRecord { slot: 0, count: 0, note }));
+        return Ok(decode_old(&bytes).map(|note| NewestSyncedRecord { slot: 0, count: 0, note }));
     }
     let slots = bytes.chunks(SLOT_LEN).enumerate();
     let whole = slots.filter_map(|(slot, bytes)| {
-        decode(bytes).map(|(count, note)| NewestRecord { slot, count, note })
+        decode(bytes).map(|(count, note)| NewestSyncedRecord { slot, count, note })
     });
     Ok(whole.max_by_key(|newest| newest.count))
 }

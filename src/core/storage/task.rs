@@ -121,7 +121,7 @@ pub enum DiskTask {
 
 /// The result of a task.
 #[derive(Clone, Serialize, Deserialize)]
-pub enum TaskDone {
+pub enum DiskTaskResult {
     /// The task has no result other than being durable.
     Nothing,
     /// The result of [`DiskTask::Create`]: the empty file, open.
@@ -136,7 +136,7 @@ pub enum TaskDone {
 pub fn perform(
     disk: &dyn Disk,
     tasks: Vec<(u64, DiskTask)>,
-) -> Vec<(u64, Result<TaskDone, DiskError>)> {
+) -> Vec<(u64, Result<DiskTaskResult, DiskError>)> {
     DiskTaskExecutor::default().perform(disk, tasks)
 }
 
@@ -158,7 +158,7 @@ impl DiskTaskExecutor {
         &mut self,
         disk: &dyn Disk,
         tasks: Vec<(u64, DiskTask)>,
-    ) -> Vec<(u64, Result<TaskDone, DiskError>)> {
+    ) -> Vec<(u64, Result<DiskTaskResult, DiskError>)> {
         let mut results = Vec::with_capacity(tasks.len());
         let mut written: Vec<(u64, Arc<dyn DiskFile>)> = Vec::new();
         let broken = &mut self.broken;
@@ -236,7 +236,7 @@ fn join(
 /// Syncs each written file once, and then reports the appends as done.
 fn sync_written(
     written: &mut Vec<(u64, Arc<dyn DiskFile>)>,
-    results: &mut Vec<(u64, Result<TaskDone, DiskError>)>,
+    results: &mut Vec<(u64, Result<DiskTaskResult, DiskError>)>,
     broken: &mut Option<String>,
 ) {
     let mut synced: Vec<(Arc<dyn DiskFile>, Option<String>)> = Vec::new();
@@ -250,7 +250,7 @@ fn sync_written(
             synced.len() - 1
         });
         let result = match &synced[at].1 {
-            None => Ok(TaskDone::Nothing),
+            None => Ok(DiskTaskResult::Nothing),
             Some(why) => {
                 broken.get_or_insert_with(|| why.clone());
                 Err(not_tried(why))
@@ -268,7 +268,7 @@ fn not_tried(why: &str) -> DiskError {
     }
 }
 
-fn perform_one(disk: &dyn Disk, task: DiskTask) -> Result<TaskDone, DiskError> {
+fn perform_one(disk: &dyn Disk, task: DiskTask) -> Result<DiskTaskResult, DiskError> {
     match task {
         DiskTask::Append { .. } => unreachable!("appends are handled by the caller"),
         DiskTask::Promise { epoch } => whole::while_removed(|| promise::write(disk, epoch))?,
@@ -281,9 +281,11 @@ fn perform_one(disk: &dyn Disk, task: DiskTask) -> Result<TaskDone, DiskError> {
             whole::while_removed(|| cut_back(disk, &*file, offset, &keep_as, &header))
                 .map_err(|error| disk_space::missed(disk, error, cut_bytes))?;
         }
-        DiskTask::Mend(work) => return block_repair::perform(disk, &work).map(TaskDone::Mended),
+        DiskTask::Mend(work) => {
+            return block_repair::perform(disk, &work).map(DiskTaskResult::Mended);
+        }
         DiskTask::LookAtNames(expected) => {
-            return Ok(TaskDone::Looked(file_check::look(disk, &expected)));
+            return Ok(DiskTaskResult::Looked(file_check::look(disk, &expected)));
         }
         DiskTask::Flip { target } => {
             if mutants::broken(Mutant::FlipInTwoSteps) {
@@ -297,7 +299,7 @@ fn perform_one(disk: &dyn Disk, task: DiskTask) -> Result<TaskDone, DiskError> {
         }
         DiskTask::Create { name } => {
             let create = || disk.create(&name).and_then(|file| disk.sync_dir().map(|()| file));
-            return whole::while_removed(create).map(TaskDone::Created);
+            return whole::while_removed(create).map(DiskTaskResult::Created);
         }
         DiskTask::Rename { from, to } => {
             disk.rename(&from, &to)?;
@@ -314,7 +316,7 @@ fn perform_one(disk: &dyn Disk, task: DiskTask) -> Result<TaskDone, DiskError> {
             disk.sync_dir()?;
         }
     }
-    Ok(TaskDone::Nothing)
+    Ok(DiskTaskResult::Nothing)
 }
 
 /// Cuts the file after the cut bytes are saved durably. After a crash in between the file is unchanged, and the cut is
@@ -367,9 +369,9 @@ fn cut_back(
     file.sync()
 }
 
-// The name under which 0.3.0 exported it.
+// The names under which 0.3.0 exported these.
 #[doc(hidden)]
-pub use self::DiskTaskExecutor as Performer;
+pub use self::{DiskTaskExecutor as Performer, DiskTaskResult as TaskDone};
 
 #[cfg(test)]
 mod tests {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::{Disk, DiskError, DiskFile};
 
 /// The operations that are needed to read something like a file.
-pub trait View: Send + Sync {
+pub trait ReadableFile: Send + Sync {
     /// The name to use in messages.
     fn name(&self) -> &str;
     /// Present length in bytes.
@@ -15,17 +15,17 @@ pub trait View: Send + Sync {
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError>;
 }
 
-/// Makes a file out of a `View`. All changes fail.
-pub struct ReadOnly<V>(pub V);
+/// Makes a file out of a `ReadableFile`. All changes fail.
+pub struct ReadOnlyFileAdapter<V>(pub V);
 
-impl<V: View> ReadOnly<V> {
+impl<V: ReadableFile> ReadOnlyFileAdapter<V> {
     fn refused(&self, verb: &'static str) -> DiskError {
         let source = io::Error::new(io::ErrorKind::Unsupported, "it is open for reading only");
         DiskError::Io { verb, name: self.0.name().to_owned(), source }
     }
 }
 
-impl<V: View> DiskFile for ReadOnly<V> {
+impl<V: ReadableFile> DiskFile for ReadOnlyFileAdapter<V> {
     fn name(&self) -> &str {
         self.0.name()
     }
@@ -61,11 +61,11 @@ pub struct FilePrefix {
 impl FilePrefix {
     /// The file as if it ended at `len`, which must not be after its end.
     pub fn of(file: Arc<dyn DiskFile>, len: u64) -> Arc<dyn DiskFile> {
-        Arc::new(ReadOnly(FilePrefix { file, len }))
+        Arc::new(ReadOnlyFileAdapter(FilePrefix { file, len }))
     }
 }
 
-impl View for FilePrefix {
+impl ReadableFile for FilePrefix {
     fn name(&self) -> &str {
         self.file.name()
     }
@@ -82,7 +82,7 @@ impl View for FilePrefix {
 }
 
 /// A disk with one additional file for reading, so that a job can read in one place and write in another.
-pub struct WithFile<'a> {
+pub struct DiskWithExtraFile<'a> {
     /// The disk that has all other files and receives the writes.
     pub disk: &'a dyn Disk,
     /// The name under which `file` appears.
@@ -91,7 +91,7 @@ pub struct WithFile<'a> {
     pub file: Arc<dyn DiskFile>,
 }
 
-impl Disk for WithFile<'_> {
+impl Disk for DiskWithExtraFile<'_> {
     fn open(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
         if name == self.name { Ok(self.file.clone()) } else { self.disk.open(name) }
     }
@@ -124,9 +124,12 @@ impl Disk for WithFile<'_> {
     }
 }
 
-// The name under which 0.3.0 exported it.
+// The names under which 0.3.0 exported these.
 #[doc(hidden)]
-pub use self::FilePrefix as Beginning;
+pub use self::{
+    DiskWithExtraFile as WithFile, FilePrefix as Beginning, ReadOnlyFileAdapter as ReadOnly,
+    ReadableFile as View,
+};
 
 #[cfg(test)]
 mod tests {
@@ -144,7 +147,7 @@ mod tests {
         assert_eq!((&read, part.len().unwrap()), (b"0123", 4));
         assert!(matches!(part.read_at(1, &mut read), Err(DiskError::Short { .. })));
         assert!(part.write_at(0, b"x").is_err() && part.truncate(1).is_err());
-        let disk = WithFile { disk: &disk, name: "seen", file: part };
+        let disk = DiskWithExtraFile { disk: &disk, name: "seen", file: part };
         assert_eq!(disk.open("seen").unwrap().len().unwrap(), 4);
         assert_eq!(disk.open("f").unwrap().len().unwrap(), 10);
     }

@@ -9,7 +9,7 @@ use crate::disk::private::{create_dir, create_file, parent, sync_dir};
 use bytes::Bytes;
 use packmaster_core::replica::SourceError;
 
-use super::encoding::Keys;
+use super::encoding::ArchiveEncryptionKeys;
 use super::names::FolderName;
 use super::store::Store;
 
@@ -22,12 +22,12 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 pub struct DirectoryStore {
     root: PathBuf,
     tidies: bool,
-    keys: Keys,
+    keys: ArchiveEncryptionKeys,
 }
 
 impl DirectoryStore {
     /// If `tidies` is set, a listing also removes abandoned unfinished objects.
-    pub fn new(root: PathBuf, tidies: bool, keys: Keys) -> DirectoryStore {
+    pub fn new(root: PathBuf, tidies: bool, keys: ArchiveEncryptionKeys) -> DirectoryStore {
         DirectoryStore { root, tidies, keys }
     }
 
@@ -137,7 +137,7 @@ impl Store for DirectoryStore {
         }
     }
 
-    fn keys(&self) -> &Keys {
+    fn keys(&self) -> &ArchiveEncryptionKeys {
         &self.keys
     }
 
@@ -156,7 +156,7 @@ mod tests {
     fn a_file_in_the_place_of_the_archive_is_not_an_empty_archive() {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path().join("archive");
-        let store = DirectoryStore::new(root.clone(), true, Keys::default());
+        let store = DirectoryStore::new(root.clone(), true, ArchiveEncryptionKeys::default());
         store.list(None, &mut |_, name| panic!("a missing archive has {name}")).unwrap();
         fs::write(&root, "text").unwrap();
         let why = store.list(None, &mut |_, _| {}).unwrap_err().to_string();

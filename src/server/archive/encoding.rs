@@ -27,7 +27,7 @@ type Identity = Box<dyn age::Identity + Send + Sync>;
 
 /// The public keys that objects are encrypted to, and the secret keys that decrypt them. Either may be missing.
 #[derive(Default)]
-pub struct Keys {
+pub struct ArchiveEncryptionKeys {
     pub(super) recipients: Vec<Recipient>,
     /// The name of each recipient (see `key_names`), sorted.
     pub(super) names: Vec<String>,
@@ -35,7 +35,7 @@ pub struct Keys {
 }
 
 #[derive(Debug, clap::Args)]
-pub struct IdentityOption {
+pub struct SecretKeyFileArg {
     /// The file with the secret key of an encrypted archive, as age-keygen writes it
     #[arg(long, value_name = "FILE")]
     pub identity: Option<PathBuf>,
@@ -80,17 +80,17 @@ pub(super) fn identity(text: &str) -> Result<Identity> {
         .map_err(|_| anyhow!("its key is incomplete or mistyped"))
 }
 
-impl IdentityOption {
-    pub fn keys(&self) -> Result<Keys> {
-        let Some(file) = &self.identity else { return Ok(Keys::default()) };
+impl SecretKeyFileArg {
+    pub fn keys(&self) -> Result<ArchiveEncryptionKeys> {
+        let Some(file) = &self.identity else { return Ok(ArchiveEncryptionKeys::default()) };
         ensure!(
             !file.to_string_lossy().contains(IDENTITY_BEGINS),
             "--identity takes the name of a file, not the key itself"
         );
-        Ok(Keys {
+        Ok(ArchiveEncryptionKeys {
             identities: identities(file)
                 .with_context(|| format!("cannot use {}", file.display()))?,
-            ..Keys::default()
+            ..ArchiveEncryptionKeys::default()
         })
     }
 }
@@ -111,11 +111,12 @@ fn identities(file: &Path) -> Result<Vec<Identity>> {
     Ok(keys)
 }
 
-impl Keys {
+impl ArchiveEncryptionKeys {
     /// Creates the keys of a writer. `list` is a comma-separated list of public keys, and may be empty.
-    pub fn for_recipients(list: &str) -> Result<Keys> {
+    pub fn for_recipients(list: &str) -> Result<ArchiveEncryptionKeys> {
         let recipients = keys_in(list).map(recipient).collect::<Result<_>>()?;
-        let keys = Keys { recipients, names: key_names(list), identities: Vec::new() };
+        let keys =
+            ArchiveEncryptionKeys { recipients, names: key_names(list), identities: Vec::new() };
         keys.encode(&[]).map_err(|why| {
             anyhow!("age cannot encrypt to these keys together: use only post-quantum keys (age1pq1...), or only \
                 others ({why})")

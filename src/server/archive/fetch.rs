@@ -10,7 +10,7 @@ use std::thread::{JoinHandle, spawn};
 use crate::system::{disk_error, lock};
 use bytes::Bytes;
 use packmaster_core::replica::SourceError;
-use packmaster_core::storage::view::{ReadOnly, View};
+use packmaster_core::storage::view::{ReadOnlyFileAdapter, ReadableFile};
 use packmaster_core::storage::{DiskError, DiskFile};
 
 use super::encoding::NEEDS_IDENTITY;
@@ -70,7 +70,7 @@ impl Fetcher {
     }
 
     pub fn as_file(&self) -> Arc<dyn DiskFile> {
-        Arc::new(ReadOnly(self.clone()))
+        Arc::new(ReadOnlyFileAdapter(self.clone()))
     }
 
     /// Takes the piece that has made a read fail, with its error.
@@ -170,7 +170,7 @@ impl Fetcher {
     }
 }
 
-impl View for Fetcher {
+impl ReadableFile for Fetcher {
     fn name(&self) -> &str {
         self.0.folder.as_str()
     }

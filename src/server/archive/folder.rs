@@ -11,7 +11,7 @@ use packmaster_core::types::Chain;
 use super::encoding::key_names;
 use super::fetch::Fetcher;
 use super::names::{FolderName, HEAD, NEXT, Piece};
-use super::object::{self, Head, NextFolder, ObjectError, PieceSummary, get_piece};
+use super::object::{self, FolderHead, NextFolder, ObjectError, PieceSummary, get_piece};
 use super::store::Store;
 use super::version_1;
 
@@ -37,7 +37,7 @@ pub struct Folder {
     /// The pieces that form the file from its first byte on, as far as that goes.
     row: Arc<[Piece]>,
     /// The result of reading the head; None before `examine`.
-    head: Option<Result<Head, ObjectError>>,
+    head: Option<Result<FolderHead, ObjectError>>,
     /// The pieces that were removed from `pieces`, each with the reason, worded to follow the piece's name.
     bad: BTreeMap<Piece, String>,
     /// The row is known to have reached this offset.
@@ -103,7 +103,7 @@ impl Folder {
     }
 
     /// Reads the head from the store. The outer error concerns the store, and the inner one the object.
-    pub fn read_head(&self) -> Result<Result<Head, ObjectError>, SourceError> {
+    pub fn read_head(&self) -> Result<Result<FolderHead, ObjectError>, SourceError> {
         if self.name.is_version_1() {
             return Ok(Err(ObjectError::Missing));
         }
@@ -114,7 +114,7 @@ impl Folder {
         of_object(object::get(&*self.store, &self.name, NEXT))
     }
 
-    pub fn head(&self) -> Option<&Head> {
+    pub fn head(&self) -> Option<&FolderHead> {
         self.head.as_ref()?.as_ref().ok()
     }
 
@@ -300,8 +300,10 @@ impl Folder {
         }
         self.pieces.retain(|other| other == piece || other.to < piece.to);
         let summary = get_piece(&*self.store, &self.name, piece).map(|(summary, _)| summary);
-        let head =
-            Head { piece: piece.to_string(), summary: of_object(summary)?.unwrap_or_default() };
+        let head = FolderHead {
+            piece: piece.to_string(),
+            summary: of_object(summary)?.unwrap_or_default(),
+        };
         (self.head, self.known_end) = (Some(Ok(head)), 0);
         self.find_row()?;
         self.rival = None;
@@ -309,7 +311,7 @@ impl Folder {
     }
 
     /// Adds pieces that continue the row, and the head that names the last of them.
-    pub fn extend(&mut self, pieces: &[Piece], summary: PieceSummary, head: Option<Head>) {
+    pub fn extend(&mut self, pieces: &[Piece], summary: PieceSummary, head: Option<FolderHead>) {
         self.pieces.extend(pieces);
         self.bad.clear();
         self.row = self.row.iter().chain(pieces).copied().collect();

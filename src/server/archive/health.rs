@@ -16,7 +16,7 @@ use super::names::FolderName;
 use super::store::Store;
 use super::survey::ArchiveListing;
 use super::words;
-use super::writer::{ExpectedEnd, Writer};
+use super::writer::{ExpectedArchiveEnd, Writer};
 use crate::system::lock;
 
 /// Longer texts are truncated, since every heartbeat carries the report.
@@ -104,9 +104,10 @@ impl ArchiveHealthTracker {
     }
 
     /// The folder and end that the next update should find in the archive; None if nothing was written yet.
-    pub fn expected(&self) -> Option<ExpectedEnd> {
+    pub fn expected(&self) -> Option<ExpectedArchiveEnd> {
         let report = self.lock();
-        let expected = ExpectedEnd { folder: FolderName::parse(&report.folder), end: report.end };
+        let expected =
+            ExpectedArchiveEnd { folder: FolderName::parse(&report.folder), end: report.end };
         (expected.folder.is_some() || report.current_wall_us > 0).then_some(expected)
     }
 

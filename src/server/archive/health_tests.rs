@@ -14,7 +14,7 @@ use packmaster_core::storage::Disk;
 use packmaster_core::storage::mem::MemDisk;
 use packmaster_proto::control::ArchiveReport;
 
-use super::encoding::{Keys, identity};
+use super::encoding::{ArchiveEncryptionKeys, identity};
 use super::health::ArchiveHealthTracker;
 use super::names::Piece;
 use super::reader::RestorePoint;
@@ -83,7 +83,9 @@ impl World {
     /// A whole term of an archiver: one update, one review and one verification. `is_mounted`: it sees the share.
     fn archive(&mut self, is_mounted: bool) {
         let place = self.local.clone().filter(|_| !is_mounted).unwrap_or(self.share.clone());
-        let own = place.with_keys(Keys::for_recipients(&self.key.to_public().to_string()).unwrap());
+        let own = place.with_keys(
+            ArchiveEncryptionKeys::for_recipients(&self.key.to_public().to_string()).unwrap(),
+        );
         let (store, health): (Arc<dyn Store>, _) =
             (own.clone(), ArchiveHealthTracker::new("/a", self.report.clone(), &self.believed_key));
         let (disk, mut writer) = (MemDisk::new(), Writer::new(store.clone()));
@@ -174,7 +176,9 @@ impl World {
             return;
         }
         let identities = vec![identity(self.key.to_string().expose_secret()).unwrap()];
-        let store = self.share.with_keys(Keys { identities, ..Keys::default() });
+        let store = self
+            .share
+            .with_keys(ArchiveEncryptionKeys { identities, ..ArchiveEncryptionKeys::default() });
         let state_at = |moment| {
             store
                 .restore(RestorePoint { moment, ..RestorePoint::default() })

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use packmaster_core::admin::shell::printable;
 use packmaster_core::replica::{ReplicaError, SourceError};
-use packmaster_core::shelf::{Progress, Scan, ScanItem};
+use packmaster_core::shelf::{Scan, ScanItem, ScanStepResult};
 
 use super::choice::{VerifiedState, whole_part};
 use super::folder::{Folder, FolderRecipients};
@@ -125,7 +125,7 @@ fn verify(folder: &mut Folder, progress: &mut dyn FnMut(u64, u64)) -> Result<(),
         let mut scan = Scan::up_to(fetcher.as_file(), fetcher.len()).hashed_by(HashBehind::start());
         let scanned = loop {
             match scan.step(STEP_BYTES, &mut |_: ScanItem<'_>| {}) {
-                Ok(Progress::More) => progress(scan.position().0, fetcher.len()),
+                Ok(ScanStepResult::More) => progress(scan.position().0, fetcher.len()),
                 other => break other,
             }
         };

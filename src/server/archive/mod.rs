@@ -46,7 +46,7 @@ mod testing;
 mod tests;
 
 pub use choice::{FolderUpToPiece, VerifiedState};
-pub use encoding::{IdentityOption, Keys};
+pub use encoding::{ArchiveEncryptionKeys, SecretKeyFileArg};
 pub use folder::FolderRecipients;
 pub use health::{ArchiveHealthTracker, InspectedListing};
 pub use inspect::{RestorableInventory, RestorableRange, gap, inspect_with, newest_settings};

@@ -20,14 +20,14 @@ pub struct FolderName {
     /// Counts the folders of the archive; 0 in version 1, whose names begin with the time.
     pub number: u32,
     text: String,
-    pub base: Base,
+    pub base: BaseIdentity,
     /// Identifies the database, in 16 hexadecimal digits; None in version 1.
     pub database: Option<String>,
 }
 
 /// Identifies the base with which a file begins.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Base {
+pub struct BaseIdentity {
     /// The generation in the seal; None if no seal follows the base directly.
     pub generation: Option<u64>,
     /// The first 16 hexadecimal digits of its hash.
@@ -38,18 +38,18 @@ fn short_hash(text: &str) -> Option<String> {
     (text.len() == 16 && text.bytes().all(|digit| digit.is_ascii_hexdigit())).then(|| text.into())
 }
 
-impl Base {
-    fn parse(generation: &str, hash: &str) -> Option<Base> {
+impl BaseIdentity {
+    fn parse(generation: &str, hash: &str) -> Option<BaseIdentity> {
         let generation = match generation {
             "plain" => None,
             number => Some(number.strip_prefix('g')?.parse().ok()?),
         };
-        Some(Base { generation, hash: short_hash(hash)? })
+        Some(BaseIdentity { generation, hash: short_hash(hash)? })
     }
 }
 
 impl FolderName {
-    pub fn new(timeline: u32, number: u32, base: Base, database: String) -> FolderName {
+    pub fn new(timeline: u32, number: u32, base: BaseIdentity, database: String) -> FolderName {
         let generation =
             base.generation.map_or("plain".to_owned(), |number| format!("g{number:08}"));
         let text =
@@ -61,14 +61,14 @@ impl FolderName {
     pub fn parse(text: &str) -> Option<FolderName> {
         match text.split('-').collect::<Vec<_>>()[..] {
             [stamp, generation, hash] if stamp.len() == 16 && stamp.ends_with('Z') => {
-                let base = Base::parse(generation, hash)?;
+                let base = BaseIdentity::parse(generation, hash)?;
                 Some(FolderName { timeline: 1, number: 0, text: text.into(), base, database: None })
             }
             [_, timeline, number, generation, hash, database] => {
                 let name = FolderName::new(
                     timeline.strip_prefix('t')?.parse().ok()?,
                     number.strip_prefix('n')?.parse().ok()?,
-                    Base::parse(generation, hash)?,
+                    BaseIdentity::parse(generation, hash)?,
                     short_hash(database)?,
                 );
                 (name.text == text).then_some(name)

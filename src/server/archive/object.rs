@@ -92,7 +92,7 @@ pub struct SealAndChainTip {
 
 /// The contents of a folder's object `head`, which records how far the folder goes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Head {
+pub struct FolderHead {
     /// Name of the last piece.
     pub piece: String,
     #[serde(flatten)]

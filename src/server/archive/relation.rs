@@ -8,7 +8,7 @@ use packmaster_core::storage::DiskFile;
 use packmaster_core::types::Seq;
 
 use super::folder::Folder;
-use super::names::{Base, FolderName, Piece};
+use super::names::{BaseIdentity, FolderName, Piece};
 use super::object::SealAndChainTip;
 use super::upload;
 
@@ -30,16 +30,19 @@ pub enum FileToFolderRelation {
 /// A file that is to be archived.
 pub struct FileToArchive<'a> {
     pub held: &'a ReplicaFile,
-    pub base: &'a Base,
+    pub base: &'a BaseIdentity,
     /// The last archived object, as in `ReplicaFile::archived`, or a later one.
     pub archived: Option<&'a str>,
     /// The folder's pieces up to this offset have been compared with the file.
     pub compared: u64,
 }
 
-pub fn base(file: &Arc<dyn DiskFile>) -> Result<Base, ReplicaError> {
+pub fn base(file: &Arc<dyn DiskFile>) -> Result<BaseIdentity, ReplicaError> {
     let (generation, hash) = base_of(file)?;
-    Ok(Base { generation: generation.map(|number| number.0), hash: hash.to_string()[..16].into() })
+    Ok(BaseIdentity {
+        generation: generation.map(|number| number.0),
+        hash: hash.to_string()[..16].into(),
+    })
 }
 
 /// Whether the file has the piece's bytes.

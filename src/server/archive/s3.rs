@@ -15,7 +15,7 @@ use packmaster_core::replica::SourceError;
 use reqwest::Url;
 use tokio::runtime::{Builder, Runtime};
 
-use super::encoding::Keys;
+use super::encoding::ArchiveEncryptionKeys;
 use super::s3_settings::{AwsVariables, NO_KEYS};
 use super::store::Store;
 use crate::system::lock;
@@ -41,7 +41,7 @@ pub struct S3Store {
     /// No keys are configured, so the client requests the credentials of this machine's IAM role.
     asks_machine: bool,
     proxy_variable: Option<&'static str>,
-    keys: Keys,
+    keys: ArchiveEncryptionKeys,
 }
 
 /// The library's client, with what it was built from.
@@ -73,7 +73,7 @@ impl Client {
 }
 
 impl S3Store {
-    pub fn open(url: &Url, keys: Keys) -> Result<S3Store, String> {
+    pub fn open(url: &Url, keys: ArchiveEncryptionKeys) -> Result<S3Store, String> {
         let is_bare = url.port().is_none() && url.query().is_none() && url.fragment().is_none();
         let parsed = object_store::ObjectStoreScheme::parse(url).ok().filter(|_| is_bare);
         let Some((object_store::ObjectStoreScheme::AmazonS3, root)) = parsed else {
@@ -261,7 +261,7 @@ impl Store for S3Store {
         }
     }
 
-    fn keys(&self) -> &Keys {
+    fn keys(&self) -> &ArchiveEncryptionKeys {
         &self.keys
     }
 

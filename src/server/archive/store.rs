@@ -8,7 +8,7 @@ use packmaster_core::replica::SourceError;
 use reqwest::Url;
 
 use super::directory::DirectoryStore;
-use super::encoding::Keys;
+use super::encoding::ArchiveEncryptionKeys;
 use super::s3::S3Store;
 use crate::disk::destination::check_local;
 
@@ -33,7 +33,7 @@ pub trait Store: Send + Sync {
     fn remove(&self, folder: &str, name: &str) -> Result<(), SourceError>;
 
     /// The keys that encrypt and decrypt the payloads of objects.
-    fn keys(&self) -> &Keys;
+    fn keys(&self) -> &ArchiveEncryptionKeys;
 
     /// Whether a reader should fetch objects before it needs them, which takes threads and memory.
     fn is_read_ahead(&self) -> bool {
@@ -50,7 +50,11 @@ pub fn local_path(place: &str) -> Option<PathBuf> {
 }
 
 /// Opens the place that a user has named. This checks the name and the settings, and sends no request.
-pub fn open(place: &str, writes: bool, keys: Keys) -> Result<Arc<dyn Store>, SourceError> {
+pub fn open(
+    place: &str,
+    writes: bool,
+    keys: ArchiveEncryptionKeys,
+) -> Result<Arc<dyn Store>, SourceError> {
     let refused = |why: &dyn std::fmt::Display| SourceError::Refused(format!("{place}: {why}"));
     let url = Url::parse(place).ok().filter(|_| place.contains("://"));
     let path = match &url {

@@ -7,17 +7,17 @@ use std::time::{Duration, Instant};
 
 use crate::system::lock;
 use bytes::Bytes;
-use packmaster_core::pack::{Build, Job};
+use packmaster_core::pack::{BuildBaseJob, Job};
 use packmaster_core::replica::{
     FileOffer, Options, Origin, Provenance, Replica, ReplicaFile, SharedSource, Source, SourceError,
 };
 use packmaster_core::shelf::testing::{get, plain_file, plain_transaction, put, record};
-use packmaster_core::shelf::{Kind, Shelf, TxMeta, build, rechain};
+use packmaster_core::shelf::{Shelf, TransactionKind, TxMeta, build, rechain};
 use packmaster_core::storage::mem::MemDisk;
 use packmaster_core::types::{Chain, CommitId, Epoch, Generation, Oid, Seq};
 use sha1::{Digest, Sha1};
 
-use super::encoding::Keys;
+use super::encoding::ArchiveEncryptionKeys;
 use super::reader::{Reader, RestoreError, RestorePoint, restore};
 use super::store::Store;
 use super::writer::{ArchiveUpdateRequest, UpToDateAt, WriteError, WriteOutcome, Writer};
@@ -36,7 +36,7 @@ pub struct MemStore {
     /// What happens after this many more writes.
     event: Mutex<Option<(usize, Event)>>,
     pub listings: Mutex<usize>,
-    keys: Keys,
+    keys: ArchiveEncryptionKeys,
 }
 
 pub enum Event {
@@ -57,7 +57,7 @@ impl MemStore {
     }
 
     /// A copy for somebody with these keys.
-    pub fn with_keys(&self, keys: Keys) -> Arc<MemStore> {
+    pub fn with_keys(&self, keys: ArchiveEncryptionKeys) -> Arc<MemStore> {
         Arc::new(MemStore {
             objects: Mutex::new(self.objects().clone()),
             keys,
@@ -112,7 +112,7 @@ impl Store for MemStore {
         Ok(())
     }
 
-    fn keys(&self) -> &Keys {
+    fn keys(&self) -> &ArchiveEncryptionKeys {
         &self.keys
     }
 
@@ -205,7 +205,13 @@ impl Database {
             return self.push(&plain_transaction(&[(0, &root, &[])]));
         }
         let (epoch, seq) = (Epoch(self.epoch), Seq(self.values.len() as u64));
-        let meta = TxMeta { kind: Kind::Commit, epoch, seq, time_us, commit_id: CommitId::NONE };
+        let meta = TxMeta {
+            kind: TransactionKind::Commit,
+            epoch,
+            seq,
+            time_us,
+            commit_id: CommitId::NONE,
+        };
         let built = build(&self.chain(), &meta, &[(Oid(0), record(0, &root, &[]))]);
         self.push(&built.bytes);
         self.tail.push(built.bytes);
@@ -226,7 +232,8 @@ impl Database {
         let back = back.min(self.tail.len()).min(self.values.len() - 1);
         let (disk, cut) = (MemDisk::new(), Seq((self.values.len() - back) as u64));
         put(&disk, "old", self.bytes());
-        let build = Build::new("old".into(), Generation(self.generation), cut, cut, "new".into());
+        let build =
+            BuildBaseJob::new("old".into(), Generation(self.generation), cut, cut, "new".into());
         assert!(Job::Build(build).run(&disk).is_ok());
         self.files.push((identity, get(&disk, "new")));
         self.tail.drain(..self.tail.len() - back);

@@ -8,7 +8,7 @@ use packmaster_core::storage::Disk;
 use packmaster_core::types::{Chain, Seq};
 use sha1::{Digest, Sha1};
 
-use super::encoding::Keys;
+use super::encoding::ArchiveEncryptionKeys;
 use super::inspect::inspect;
 use super::names::{FolderName, HEAD, Piece};
 use super::object::encode;
@@ -393,7 +393,7 @@ fn an_encrypted_archive_is_written_and_checked_without_its_secret() {
         super::encoding::identity(age::secrecy::ExposeSecret::expose_secret(&key.to_string()))
             .unwrap()
     };
-    let public = || Keys::for_recipients(&secret.to_public().to_string()).unwrap();
+    let public = || ArchiveEncryptionKeys::for_recipients(&secret.to_public().to_string()).unwrap();
     let mut site = Site::new(Flavor::Cluster, 0);
     site.store = site.store.with_keys(public());
     site.standby = Standby::new(&site.store, 256);
@@ -425,10 +425,15 @@ fn an_encrypted_archive_is_written_and_checked_without_its_secret() {
             .to_string()
             .contains("--archive-recipient")
     );
-    site.store = written.with_keys(Keys { identities: vec![read(&other)], ..Keys::default() });
+    site.store = written.with_keys(ArchiveEncryptionKeys {
+        identities: vec![read(&other)],
+        ..ArchiveEncryptionKeys::default()
+    });
     assert!(site.value(None).unwrap_err().contains("another key"));
-    site.store = written
-        .with_keys(Keys { identities: vec![read(&other), read(&secret)], ..Keys::default() });
+    site.store = written.with_keys(ArchiveEncryptionKeys {
+        identities: vec![read(&other), read(&secret)],
+        ..ArchiveEncryptionKeys::default()
+    });
     assert_eq!(site.value(None), Ok(site.now_us - 10));
 }
 

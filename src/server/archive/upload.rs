@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 
 use packmaster_core::replica::{ReplicaError, ReplicaFile, seal_of};
-use packmaster_core::shelf::{Progress, Scan, ScanItem, TxMeta};
+use packmaster_core::shelf::{Scan, ScanItem, ScanStepResult, TxMeta};
 
 use super::names::{FolderName, Piece};
 use super::object::{
@@ -43,7 +43,7 @@ pub fn plan(
     // The states before and after the scan's last step.
     let (mut before, mut now) = (scan.reached(), scan.reached());
     let (mut first, mut previous) = (summary.first, after);
-    // Until a restore has taken effect, the states are those of the previous file.
+    // In a restored file, the transactions up to the seal's epoch are the previous file's history: no restore points.
     let restore = seal_of(&held.file)?.map(|(_, meta, _)| meta).filter(TxMeta::is_restore);
     while from < held.end {
         let to = held.end.min((from / piece_bytes + 1) * piece_bytes);
@@ -63,7 +63,7 @@ pub fn plan(
                     }
                 }
             })?;
-            if !matches!(progress, Progress::More) && scan.position().0 < held.end {
+            if !matches!(progress, ScanStepResult::More) && scan.position().0 < held.end {
                 return Err(scan.corrupt("a transaction is not complete any more").into());
             }
             (before, now) = (now, scan.reached());

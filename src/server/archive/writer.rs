@@ -14,8 +14,8 @@ use packmaster_core::storage::DiskFile;
 use packmaster_core::types::{Epoch, Now};
 
 use super::folder::{Folder, FolderRecipients};
-use super::names::{Base, FolderName, HEAD, NEXT, Piece};
-use super::object::{self, Head, NextFolder, PieceSummary};
+use super::names::{BaseIdentity, FolderName, HEAD, NEXT, Piece};
+use super::object::{self, FolderHead, NextFolder, PieceSummary};
 use super::relation::{self, FileToArchive, FileToFolderRelation};
 use super::store::Store;
 use super::survey::ArchiveListing;
@@ -91,13 +91,13 @@ impl From<SourceError> for WriteError {
 }
 
 /// How far some writer is known to have brought the archive.
-pub struct ExpectedEnd {
+pub struct ExpectedArchiveEnd {
     /// The folder that was written last; None if that writer has not recorded it.
     pub(super) folder: Option<FolderName>,
     pub(super) end: u64,
 }
 
-impl ExpectedEnd {
+impl ExpectedArchiveEnd {
     /// Why `survey` is not the expected archive. The loss of only some objects of the newest folder does not count.
     fn why_missing(&self, survey: &ArchiveListing) -> Option<String> {
         let Some(newest) = survey.folders.last() else {
@@ -124,7 +124,7 @@ pub struct Writer {
     pub takes_over: bool,
     /// The end that the archive must already reach, or else the writer refuses to write. If None, the writer fills an
     /// empty or older archive again.
-    pub expected: Option<ExpectedEnd>,
+    pub expected: Option<ExpectedArchiveEnd>,
     /// The newest time in the archive when it was first listed.
     first_seen_us: Option<u64>,
     /// For `prune`: the clock, and the zero of its monotonic time.
@@ -137,7 +137,7 @@ pub struct Writer {
     is_undecided: bool,
     has_failed: bool,
     /// The file of the last update, and its base.
-    base: Option<(Arc<dyn DiskFile>, Base)>,
+    base: Option<(Arc<dyn DiskFile>, BaseIdentity)>,
     /// The last piece of the archive that a file of the replica contained.
     archived: Option<ArchivedPiece>,
     /// `archived` refers to the file of the last update, which need not be compared again up to that piece.
@@ -382,7 +382,7 @@ impl Writer {
         Ok(written)
     }
 
-    fn base_of(&mut self, held: &ReplicaFile) -> Result<Base, ReplicaError> {
+    fn base_of(&mut self, held: &ReplicaFile) -> Result<BaseIdentity, ReplicaError> {
         match &self.base {
             Some((file, base)) if Arc::ptr_eq(file, &held.file) => Ok(base.clone()),
             _ => {
@@ -559,8 +559,13 @@ impl Writer {
     }
 
     /// Writes the folder's head, unless another writer's head already reaches further.
-    fn put_head(&self, folder: &Folder, last: &Piece, summary: &PieceSummary) -> Result<Head> {
-        let head = Head { piece: last.to_string(), summary: summary.clone() };
+    fn put_head(
+        &self,
+        folder: &Folder,
+        last: &Piece,
+        summary: &PieceSummary,
+    ) -> Result<FolderHead> {
+        let head = FolderHead { piece: last.to_string(), summary: summary.clone() };
         let there = folder.read_head()?.ok().and_then(|head| Piece::parse(&head.piece));
         if there.is_none_or(|there| there.to <= last.to) {
             let object = object::encode(&folder.name, HEAD, &head);

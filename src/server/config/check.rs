@@ -11,9 +11,9 @@ use packmaster_core::types::NodeId;
 use super::address::{AddressError, check_tcp, host_and_port};
 use super::limits::check_limits;
 use super::{
-    AllowedNetworksByPort, Config, ConfigError, DurusAddress, HostSocket, Listen, Log, LogFormat,
-    Member, RawConfig, RawCtl, RawListen, RawLog, RawMember, RawTiming, RawTls, RawUnix, Tls,
-    UnixSocketPermissions, ports,
+    AllowedNetworksByPort, Config, ConfigError, CtlSocketConfig, DurusAddress, Listen, Log,
+    LogFormat, Member, RawConfig, RawCtl, RawListen, RawLog, RawMember, RawTiming, RawTls, RawUnix,
+    Tls, UnixSocketPermissions, ports,
 };
 use crate::security::{PemFilePaths, Role};
 
@@ -239,7 +239,7 @@ pub(super) fn check_unix(raw: RawUnix) -> Result<UnixSocketPermissions> {
     Ok(UnixSocketPermissions { owner: raw.owner, group: raw.group, umask: umask.transpose()? })
 }
 
-fn check_ctl(raw: RawCtl) -> Result<HostSocket> {
+fn check_ctl(raw: RawCtl) -> Result<CtlSocketConfig> {
     let path = raw.socket.filter(|path| !path.as_os_str().is_empty());
     if path.as_ref().is_some_and(|path| !path.is_absolute()) {
         return Err(invalid(
@@ -262,7 +262,7 @@ fn check_ctl(raw: RawCtl) -> Result<HostSocket> {
         }
         roles.extend(groups.into_iter().map(|group| (group, role)));
     }
-    Ok(HostSocket { path, roles })
+    Ok(CtlSocketConfig { path, roles })
 }
 
 const BUSY_POLL_US_MAX: u64 = 1000;

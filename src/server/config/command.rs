@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use super::single::{self, SingleNodeArgs};
-use super::{Config, ConfigError, EXAMPLE, Finding, HostSystemFiles, RawProxy};
+use super::{Config, ConfigError, EXAMPLE, HostConfigProblem, HostSystemFiles, RawProxy};
 use crate::system::fail;
 use crate::{errln, outln};
 
@@ -50,7 +50,10 @@ pub fn run(args: Args) -> ExitCode {
 }
 
 /// Loads a configuration. Returns what it describes, and what is unusual or wrong about it on this host.
-fn examine(file: &Path, overrides: &[String]) -> Result<(String, Vec<Finding>), ConfigError> {
+fn examine(
+    file: &Path,
+    overrides: &[String],
+) -> Result<(String, Vec<HostConfigProblem>), ConfigError> {
     // Only a proxy has the key `nodes`, and only a node has `node`.
     let table = super::file::read(file)?.parse::<toml::Table>().unwrap_or_default();
     if table.contains_key("nodes") && !table.contains_key("node") {
@@ -70,12 +73,12 @@ fn examine(file: &Path, overrides: &[String]) -> Result<(String, Vec<Finding>), 
     Ok((what, config.findings(&HostSystemFiles::this())))
 }
 
-fn report(file: &Path, what: &str, findings: Vec<Finding>) -> ExitCode {
+fn report(file: &Path, what: &str, findings: Vec<HostConfigProblem>) -> ExitCode {
     let mut is_wrong = false;
     for finding in findings {
         match finding {
-            Finding::Odd(text) => outln!("{}: note: {text}", file.display()),
-            Finding::Wrong(text) => {
+            HostConfigProblem::Odd(text) => outln!("{}: note: {text}", file.display()),
+            HostConfigProblem::Wrong(text) => {
                 errln!("packmaster: {}: {text}", file.display());
                 is_wrong = true;
             }

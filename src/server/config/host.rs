@@ -9,7 +9,7 @@ use crate::security::{PemFilePaths, Role};
 
 /// A problem of a configuration on this host.
 #[derive(Debug, PartialEq)]
-pub enum Finding {
+pub enum HostConfigProblem {
     /// The configuration cannot work, so the node does not start.
     Wrong(String),
     /// The configuration is questionable, but may be intended.
@@ -68,7 +68,7 @@ impl HostSystemFiles {
 }
 
 impl Config {
-    pub fn findings(&self, host: &HostSystemFiles) -> Vec<Finding> {
+    pub fn findings(&self, host: &HostSystemFiles) -> Vec<HostConfigProblem> {
         let mut found = Vec::new();
         self.inspect_directories(host, &mut found);
         self.inspect_addresses(host, &mut found);
@@ -85,23 +85,23 @@ impl Config {
         is_exposed && !matches!(self.tls, Tls::Required(_))
     }
 
-    fn inspect_protection(&self, host: &HostSystemFiles, found: &mut Vec<Finding>) {
+    fn inspect_protection(&self, host: &HostSystemFiles, found: &mut Vec<HostConfigProblem>) {
         let is_open = self.peer_port_is_open(host);
         let address = &self.listen.peer;
         match &self.tls {
-            Tls::Absent if is_open => found.push(Finding::Wrong(format!(
+            Tls::Absent if is_open => found.push(HostConfigProblem::Wrong(format!(
                 "listen.peer: other hosts can connect to {address}, and anyone who connects could read and destroy the \
                  database. Add [tls] to the configuration, with certificates from `packmaster cert` \
                  (guides/by-hand.md). If this network is protected in another way: --set tls.mode=unprotected"
             ))),
-            Tls::Unprotected if is_open => found.push(Finding::Odd(format!(
+            Tls::Unprotected if is_open => found.push(HostConfigProblem::Odd(format!(
                 "tls.mode: the peer port is unprotected: anyone who can connect to {address} can destroy this cluster. \
                  Allow only the members and administrators"
             ))),
             Tls::Absent | Tls::Unprotected => {}
             Tls::Both(files) => {
                 if is_open {
-                    found.push(Finding::Odd(format!(
+                    found.push(HostConfigProblem::Odd(format!(
                         "tls.mode: {address} still accepts connections without TLS, and anyone who can connect can \
                          destroy this cluster. When all nodes have [tls], set tls.mode to tls"
                     )));
@@ -112,15 +112,15 @@ impl Config {
         }
     }
 
-    fn inspect_certificate(&self, files: &PemFilePaths, found: &mut Vec<Finding>) {
+    fn inspect_certificate(&self, files: &PemFilePaths, found: &mut Vec<HostConfigProblem>) {
         let keys = match files.load() {
             Ok(keys) => keys,
-            Err(error) => return found.push(Finding::Wrong(format!("tls: {error}"))),
+            Err(error) => return found.push(HostConfigProblem::Wrong(format!("tls: {error}"))),
         };
         let (identity, me) = (&keys.identity, &self.me().name);
         let cert = files.cert.display();
         if (identity.role, &identity.cluster, &identity.name) != (Role::Node, &self.cluster, me) {
-            found.push(Finding::Wrong(format!(
+            found.push(HostConfigProblem::Wrong(format!(
                 "tls.cert: {cert} is the certificate of {identity}, but this is node {me} of cluster {}. To issue the \
                  right certificate: packmaster cert node {me}",
                 self.cluster
@@ -128,27 +128,29 @@ impl Config {
         }
         found.extend(
             keys.expiry_warning()
-                .map(|warning| Finding::Odd(format!("tls.cert: {cert} {warning}"))),
+                .map(|warning| HostConfigProblem::Odd(format!("tls.cert: {cert} {warning}"))),
         );
-        found.extend(keys.unused_lists.iter().map(|list| Finding::Odd(format!("tls.ca: {list}"))));
+        found.extend(
+            keys.unused_lists.iter().map(|list| HostConfigProblem::Odd(format!("tls.ca: {list}"))),
+        );
     }
 
-    fn inspect_directories(&self, host: &HostSystemFiles, found: &mut Vec<Finding>) {
+    fn inspect_directories(&self, host: &HostSystemFiles, found: &mut Vec<HostConfigProblem>) {
         let data = self.data.display();
         if let Some(point) = host.unmounted(&self.data) {
             let point = point.display();
-            found.push(Finding::Wrong(format!(
+            found.push(HostConfigProblem::Wrong(format!(
                 "data: {data} is on {point}, which is in /etc/fstab but not mounted: mount {point}"
             )));
         }
         if self.data.is_relative() {
-            found.push(Finding::Odd(format!(
+            found.push(HostConfigProblem::Odd(format!(
                 "data: {data} is a relative path, so it depends on the directory in which the node is started"
             )));
         }
         if let Some(file) = &self.log.file {
             if file.is_dir() {
-                found.push(Finding::Wrong(format!(
+                found.push(HostConfigProblem::Wrong(format!(
                     "log.file: {} is a directory: name a file in it",
                     file.display()
                 )));
@@ -156,12 +158,12 @@ impl Config {
             let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty());
             if let Some(dir) = dir.filter(|dir| !dir.is_dir()) {
                 let dir = dir.display();
-                found.push(Finding::Wrong(format!(
+                found.push(HostConfigProblem::Wrong(format!(
                     "log.file: there is no directory {dir}: create it, writable for the user that runs this node"
                 )));
             }
             if file.is_relative() {
-                found.push(Finding::Odd(format!(
+                found.push(HostConfigProblem::Odd(format!(
                     "log.file: {} is a relative path, so it depends on the directory in which the node is started",
                     file.display()
                 )));
@@ -169,14 +171,14 @@ impl Config {
         }
     }
 
-    fn inspect_addresses(&self, host: &HostSystemFiles, found: &mut Vec<Finding>) {
+    fn inspect_addresses(&self, host: &HostSystemFiles, found: &mut Vec<HostConfigProblem>) {
         let (Some((listens, port)), Some((_, told))) =
             (host_and_port(&self.listen.peer), host_and_port(&self.me().peer))
         else {
             return;
         };
         if port != told {
-            found.push(Finding::Odd(format!(
+            found.push(HostConfigProblem::Odd(format!(
                 "listen.peer: this node listens on port {port}, but the other nodes connect to {told}: this only \
                  works if something forwards the connections"
             )));
@@ -185,7 +187,7 @@ impl Config {
             let (peer, name) = (&member.peer, &member.name);
             let address = host_and_port(peer).and_then(|(host, _)| host.parse().ok());
             if address.is_some_and(|address| !self.listen.allow.peer.contains(address)) {
-                found.push(Finding::Wrong(format!(
+                found.push(HostConfigProblem::Wrong(format!(
                     "listen.allow.peer: does not contain the address of {name} ({peer}), so that node cannot connect: \
                      add the address"
                 )));
@@ -196,7 +198,7 @@ impl Config {
         let others = || self.members.iter().filter(|member| member.id != self.node);
         if host.is_loopback(listens) && others().any(|member| is_remote(&member.peer)) {
             let address = host.address_of(listens).map_or(String::new(), |ip| format!(" ({ip})"));
-            found.push(Finding::Wrong(format!(
+            found.push(HostConfigProblem::Wrong(format!(
                 "listen.peer: {listens}{address} is this host's loopback address, so members on other hosts cannot \
                  reach this node. (On Debian, /etc/hosts maps the host's own name to 127.0.1.1.) Set listen.peer to \
                  the host's address or to 0.0.0.0"
@@ -226,8 +228,8 @@ mod tests {
         let host =
             HostSystemFiles { hosts: HOSTS.into(), fstab: FSTAB.into(), mounts: mounts.into() };
         let text = |finding| match finding {
-            Finding::Wrong(text) => format!("wrong: {text}"),
-            Finding::Odd(text) => format!("odd: {text}"),
+            HostConfigProblem::Wrong(text) => format!("wrong: {text}"),
+            HostConfigProblem::Odd(text) => format!("odd: {text}"),
         };
         config.findings(&host).into_iter().map(text).collect()
     }
@@ -245,8 +247,10 @@ mod tests {
             let host =
                 HostSystemFiles { hosts: HOSTS.into(), fstab: FSTAB.into(), mounts: String::new() };
             let found = config.findings(&host);
-            let about =
-                |it: &Finding| matches!(it, Finding::Wrong(why) if why.contains("allow.peer"));
+            let about = |problem: &HostConfigProblem| match problem {
+                HostConfigProblem::Wrong(why) => why.contains("allow.peer"),
+                _ => false,
+            };
             found.iter().filter(|it| about(it)).count()
         };
         assert_eq!(wrong(r#"["10.0.0.0/24"]"#), 0);

@@ -3,7 +3,7 @@
 
 use std::ops::RangeInclusive;
 
-use packmaster_core::durus::{self, Unit};
+use packmaster_core::durus::{self, LimitUnit};
 use serde::{Deserialize, Serialize};
 
 use super::check::invalid;
@@ -62,13 +62,13 @@ macro_rules! declare {
 
         fn check_ranges(raw: RawLimits) -> Result<Limits> {
             let clients = durus::Limits {
-                $($field: value(stringify!($key), written!($unit raw.$key), Unit::$unit, stringify!($default),
+                $($field: value(stringify!($key), written!($unit raw.$key), LimitUnit::$unit, stringify!($default),
                     $range)? as $type,)*
                 $($flag: raw.$flag.unwrap_or($flag_default),)*
             };
             Ok(Limits { clients, $($own: match written!($own_unit raw.$own) {
                 $(Some($off) => $off,)?
-                given => value(stringify!($own), given, Unit::$own_unit, stringify!($own_default),
+                given => value(stringify!($own), given, LimitUnit::$own_unit, stringify!($own_default),
                     $own_range)? as $own_type,
             },)* })
         }
@@ -111,15 +111,17 @@ pub(super) fn check_limits(raw: RawLimits, members: usize) -> Result<Limits> {
 fn value(
     key: &str,
     given: Option<u64>,
-    unit: Unit,
+    unit: LimitUnit,
     default: &str,
     range: RangeInclusive<u64>,
 ) -> Result<u64> {
     let (value, (least, most)) = (given.unwrap_or_else(|| unit.read(default)), range.into_inner());
     let why = match unit {
         _ if (least..=most).contains(&value) => return Ok(value),
-        Unit::Time => format!("is out of range: {least}ms to {}d", most / 86_400_000),
-        Unit::Count | Unit::Bytes => format!("{value} is out of range: {least} to {most}"),
+        LimitUnit::Time => format!("is out of range: {least}ms to {}d", most / 86_400_000),
+        LimitUnit::Count | LimitUnit::Bytes => {
+            format!("{value} is out of range: {least} to {most}")
+        }
     };
     Err(invalid(format!("limits.{key}"), why))
 }

@@ -31,13 +31,13 @@ pub use address::{
 pub use command::{Args, run};
 pub use file::addresses_in;
 pub use hooks::{Hook, HookAction, RawHook};
-pub use host::{Finding, HostSystemFiles};
+pub use host::{HostConfigProblem, HostSystemFiles};
 pub use limits::{EXAMPLE, Limits, RawLimits};
 pub use networks::{AllowedNetworksByPort, Networks};
 pub use otlp::Otlp;
 use packmaster_core::control;
 use packmaster_core::types::NodeId;
-pub use ports::{Http, Listener};
+pub use ports::{HttpAccessRules, Listener};
 pub use proxy::{ProxyConfig, RawProxy};
 pub use raw::{
     RawAllow, RawConfig, RawCtl, RawHttp, RawListen, RawListener, RawListenerLimits, RawLog,
@@ -89,8 +89,8 @@ pub struct Config {
     pub listen: Listen,
     /// Further addresses for Durus clients, each with its own rules.
     pub listeners: Vec<Listener>,
-    pub http: Http,
-    pub ctl: HostSocket,
+    pub http: HttpAccessRules,
+    pub ctl: CtlSocketConfig,
     pub tls: Tls,
     /// All members in the order of their ids, including this node.
     pub members: Vec<Member>,
@@ -140,7 +140,7 @@ pub struct UnixSocketPermissions {
 
 /// The Unix socket for `packmaster ctl` on this host.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct HostSocket {
+pub struct CtlSocketConfig {
     /// The socket's path. If None, it is in the directory that systemd has made for the service, or in the data
     /// directory.
     pub path: Option<PathBuf>,
@@ -205,7 +205,7 @@ impl Config {
 
 /// The form in which a command prints its answer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
-pub enum Output {
+pub enum OutputFormat {
     /// For people
     #[default]
     Table,
@@ -232,7 +232,10 @@ impl Member {
 
 // The names under which 0.3.0 exported these.
 #[doc(hidden)]
-pub use self::{HostSystemFiles as Host, UnixSocketPermissions as UnixSockets};
+pub use self::{
+    CtlSocketConfig as HostSocket, HostConfigProblem as Finding, HostSystemFiles as Host,
+    HttpAccessRules as Http, OutputFormat as Output, UnixSocketPermissions as UnixSockets,
+};
 
 // The names under which 0.3.0 exported these.
 #[doc(hidden)]

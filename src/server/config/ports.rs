@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use packmaster_core::durus::{Access, Limits};
+use packmaster_core::durus::{Limits, ListenerPolicy};
 
 use super::check::{check_durus, invalid};
 use super::{AllowedNetworksByPort, ConfigError, DurusAddress, Networks, RawHttp, RawListener};
@@ -16,7 +16,7 @@ const MAY_BE_OPEN: [&str; 5] = ["/health", "/ready", "/master", "/slave", "/metr
 pub struct Listener {
     pub address: DurusAddress,
     pub allow: Networks,
-    pub access: Access,
+    pub access: ListenerPolicy,
     /// The limit of clients on this listener. They count towards the node's limit as well.
     pub clients_max: Option<usize>,
     pub tls: Option<PortFiles>,
@@ -24,7 +24,7 @@ pub struct Listener {
 
 /// Who may read which pages.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Http {
+pub struct HttpAccessRules {
     /// Paths for everybody who may connect. All others are for administrators.
     pub open: Vec<String>,
     /// Readers from these networks are administrators without a certificate.
@@ -59,7 +59,7 @@ pub(super) fn check_listeners(
             given => Networks::check(&key("allow"), given)?,
         };
         let (own, bytes) = (&raw.limits, raw.limits.transaction_bytes_max.map(|size| size.0));
-        let access = Access {
+        let access = ListenerPolicy {
             read_only: raw.read_only,
             transaction_bytes_max: at_most(
                 key("limits.transaction_bytes_max"),
@@ -92,7 +92,7 @@ where
     }
 }
 
-pub(super) fn check_http(raw: RawHttp) -> Result<Http, ConfigError> {
+pub(super) fn check_http(raw: RawHttp) -> Result<HttpAccessRules, ConfigError> {
     let open = raw.open.unwrap_or_else(|| MAY_BE_OPEN.map(String::from).into());
     if let Some(path) = open.iter().find(|path| !MAY_BE_OPEN.contains(&path.as_str())) {
         let why = format!(
@@ -107,7 +107,7 @@ pub(super) fn check_http(raw: RawHttp) -> Result<Http, ConfigError> {
         None => vec!["127.0.0.1".into(), "::1".into()],
     };
     let administrators = Networks::listed("http.administrators", &administrators)?;
-    Ok(Http { open, administrators, tls: raw.tls })
+    Ok(HttpAccessRules { open, administrators, tls: raw.tls })
 }
 
 #[cfg(test)]

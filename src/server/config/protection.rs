@@ -8,13 +8,13 @@ use packmaster_core::admin::certificate::{EXPIRES_SOON_DAYS, expiry_text};
 use packmaster_core::admin::shell::quoted;
 
 use super::{
-    AllowedNetworksByPort, Config, DurusAddress, Finding, HostSystemFiles, Listener, Tls,
+    AllowedNetworksByPort, Config, DurusAddress, HostConfigProblem, HostSystemFiles, Listener, Tls,
     host_and_port,
 };
 use crate::security::{AcceptedCallerKind, PortFiles, PortTls};
 
 impl Config {
-    pub(super) fn inspect_ports(&self, host: &HostSystemFiles, found: &mut Vec<Finding>) {
+    pub(super) fn inspect_ports(&self, host: &HostSystemFiles, found: &mut Vec<HostConfigProblem>) {
         found.extend(all_exposed(&self.listen.durus, &self.listen.allow, &self.listeners, host));
         for listener in &self.listeners {
             if let Some(files) = &listener.tls {
@@ -35,10 +35,10 @@ impl Config {
         key: &str,
         files: &PortFiles,
         callers: AcceptedCallerKind,
-    ) -> Vec<Finding> {
+    ) -> Vec<HostConfigProblem> {
         let tls = match PortTls::open(files, callers, &self.cluster) {
             Ok(tls) => tls,
-            Err(error) => return vec![Finding::Wrong(format!("{key}: {error}"))],
+            Err(error) => return vec![HostConfigProblem::Wrong(format!("{key}: {error}"))],
         };
         let soon = Some(tls.days_left()).filter(|days| *days < EXPIRES_SOON_DAYS);
         let expiry = soon
@@ -46,15 +46,15 @@ impl Config {
         expiry
             .into_iter()
             .chain(tls.unused_lists())
-            .map(|text| Finding::Odd(format!("{key}: {text}")))
+            .map(|text| HostConfigProblem::Odd(format!("{key}: {text}")))
             .collect()
     }
 
-    pub(super) fn inspect_permissions(&self, found: &mut Vec<Finding>) {
+    pub(super) fn inspect_permissions(&self, found: &mut Vec<HostConfigProblem>) {
         let allows = |path: &Path, bits| path.metadata().is_ok_and(|meta| meta.mode() & bits != 0);
         if allows(&self.data, 0o077) {
             let data = quoted(&self.data.to_string_lossy());
-            found.push(Finding::Odd(format!(
+            found.push(HostConfigProblem::Odd(format!(
                 "data: other users have access to this directory: chmod 700 {data}"
             )));
         }
@@ -66,13 +66,13 @@ impl Config {
         for ca in authorities {
             if allows(ca, 0o002) {
                 let ca = quoted(&ca.to_string_lossy());
-                found.push(Finding::Wrong(format!(
+                found.push(HostConfigProblem::Wrong(format!(
                     "tls: every user can add a trusted CA: chmod o-w {ca}"
                 )));
             }
             let key = ca.with_file_name("ca.key");
             if key.exists() {
-                found.push(Finding::Odd(format!(
+                found.push(HostConfigProblem::Odd(format!(
                     "tls: anyone who reads {} can issue certificates, and no node needs this file: move it to a safe \
                      machine",
                     key.display()
@@ -88,7 +88,7 @@ pub(super) fn all_exposed(
     allow: &AllowedNetworksByPort,
     listeners: &[Listener],
     host: &HostSystemFiles,
-) -> Vec<Finding> {
+) -> Vec<HostConfigProblem> {
     let plain = plain.iter().filter(|_| allow.durus.is_everybody());
     let mut found: Vec<_> =
         plain.filter_map(|address| exposed("listen.allow.durus", address, false, host)).collect();
@@ -108,7 +108,7 @@ fn exposed(
     address: &DurusAddress,
     read_only: bool,
     host: &HostSystemFiles,
-) -> Option<Finding> {
+) -> Option<HostConfigProblem> {
     let DurusAddress::Tcp(address) = address else { return None };
     let (name, _) = host_and_port(address)?;
     let can = if read_only {
@@ -117,7 +117,7 @@ fn exposed(
         "change all objects, and so run code in every client"
     };
     (!host.is_loopback(name)).then(|| {
-        Finding::Odd(format!(
+        HostConfigProblem::Odd(format!(
             "{key}: is missing, so anyone who reaches {address} can {can}. List the networks of your applications, \
              such as [\"10.0.0.0/24\"]"
         ))

@@ -10,9 +10,9 @@ use super::check::{
 };
 use super::limits::check_limits;
 use super::{
-    AllowedNetworksByPort, ByteSize, ConfigError, DurationValue, DurusAddress, Finding,
-    HostSystemFiles, Http, Limits, Listener, Log, RawHttp, RawLimits, RawListen, RawListener,
-    RawLog, RawTls, Tls, UnixSocketPermissions, ports, protection, raw,
+    AllowedNetworksByPort, ByteSize, ConfigError, DurationValue, DurusAddress, HostConfigProblem,
+    HostSystemFiles, HttpAccessRules, Limits, Listener, Log, RawHttp, RawLimits, RawListen,
+    RawListener, RawLog, RawTls, Tls, UnixSocketPermissions, ports, protection, raw,
 };
 use crate::security::PemFilePaths;
 
@@ -64,7 +64,7 @@ pub struct ProxyConfig {
     pub unix: UnixSocketPermissions,
     pub allow: AllowedNetworksByPort,
     /// The HTTP address as HOST:PORT, and its access rules.
-    pub http: Option<(String, Http)>,
+    pub http: Option<(String, HttpAccessRules)>,
     pub tls: Option<PemFilePaths>,
     pub limits: Limits,
     pub log: Log,
@@ -152,7 +152,7 @@ impl RawProxy {
 
 impl ProxyConfig {
     /// Warnings about addresses that everybody can use.
-    pub fn findings(&self, host: &HostSystemFiles) -> Vec<Finding> {
+    pub fn findings(&self, host: &HostSystemFiles) -> Vec<HostConfigProblem> {
         protection::all_exposed(&self.durus, &self.allow, &self.listeners, host)
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 use std::thread;
 
-use packmaster_core::shelf::Hashing;
+use packmaster_core::shelf::IncrementalSha1;
 use packmaster_core::types::Chain;
 use sha1::{Digest, Sha1};
 
@@ -27,7 +27,7 @@ pub struct HashBehind {
 
 impl HashBehind {
     /// Starts the hashing thread. If no thread can be started, the hash is computed on the caller's thread.
-    pub fn start() -> Box<dyn Hashing> {
+    pub fn start() -> Box<dyn IncrementalSha1> {
         let (tasks, to_do) = sync_channel(WAITING_MAX);
         let (done, free) = channel();
         let thread = thread::Builder::new().name("hash".to_owned());
@@ -61,7 +61,7 @@ fn work(to_do: &Receiver<HashThreadCommand>, done: &Sender<Vec<u8>>) {
     }
 }
 
-impl Hashing for HashBehind {
+impl IncrementalSha1 for HashBehind {
     fn update(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             let len = bytes.len().min(PIECE - self.gathered.len());

@@ -32,7 +32,7 @@ const HEAD: &str = "# Written by packmaster. It keeps the keys that you add or c
 
 /// The path of the directory in which an enrolled node, proxy or administrator keeps its files.
 #[derive(Clone, Debug)]
-pub struct Home(PathBuf);
+pub struct EnrolmentDirectory(PathBuf);
 
 /// Enrolment metadata that is in neither the configuration nor the certificate.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -58,21 +58,21 @@ pub struct EnrolmentMetadata {
     pub settings: Vec<(String, String)>,
 }
 
-impl Home {
-    pub fn new(directory: &Path) -> Result<Home> {
-        normalised(directory).map(Home).map_err(|source| failed(directory, source))
+impl EnrolmentDirectory {
+    pub fn new(directory: &Path) -> Result<EnrolmentDirectory> {
+        normalised(directory).map(EnrolmentDirectory).map_err(|source| failed(directory, source))
     }
 
     /// The home that contains these certificate files; None if they are not in a home.
-    pub fn of(files: &PemFilePaths) -> Option<Home> {
+    pub fn of(files: &PemFilePaths) -> Option<EnrolmentDirectory> {
         let tls =
             files.cert.parent().filter(|tls| tls.ends_with(TLS) && tls.join(NOTE).exists())?;
-        Home::new(&tls.parent()?.join(".")).ok()
+        EnrolmentDirectory::new(&tls.parent()?.join(".")).ok()
     }
 
-    pub(crate) fn of_node(config: &Config) -> Option<Home> {
+    pub(crate) fn of_node(config: &Config) -> Option<EnrolmentDirectory> {
         match &config.tls {
-            Tls::Required(files) => Home::of(files),
+            Tls::Required(files) => EnrolmentDirectory::of(files),
             _ => None,
         }
     }
@@ -82,7 +82,7 @@ impl Home {
     }
 
     /// Whether both are the same directory, even if one of the paths leads through a link.
-    pub fn is_same(&self, other: &Home) -> bool {
+    pub fn is_same(&self, other: &EnrolmentDirectory) -> bool {
         self.0 == other.0
             || self
                 .0
@@ -157,13 +157,13 @@ impl Home {
     }
 
     /// Whether both homes trust a common CA. Also false if this user cannot read one of them.
-    pub fn shares_authority(&self, other: &Home) -> bool {
+    pub fn shares_authority(&self, other: &EnrolmentDirectory) -> bool {
         let [own, theirs] = [self, other].map(|home| TrustBundle::read(&home.tls()).ok());
         own.zip(theirs).is_some_and(|(own, theirs)| own.shares_root(&theirs))
     }
 
     /// Whether both belong to the same node or proxy of the same cluster.
-    pub fn is_copy_of(&self, other: &Home) -> bool {
+    pub fn is_copy_of(&self, other: &EnrolmentDirectory) -> bool {
         self.shares_authority(other) && self.identity().ok() == other.identity().ok()
     }
 
@@ -246,6 +246,6 @@ pub(super) fn write_json(path: &Path, value: &impl Serialize) -> Result<()> {
     Ok(replace(path, &json, 0o600)?)
 }
 
-// The name under which 0.3.0 exported it.
+// The names under which 0.3.0 exported these.
 #[doc(hidden)]
-pub use self::EnrolmentMetadata as Note;
+pub use self::{EnrolmentDirectory as Home, EnrolmentMetadata as Note};

@@ -15,8 +15,8 @@ use packmaster_core::admin::shell::quoted;
 use packmaster_proto::entry::{self, Invite, Redeem, Reply, Token};
 use serde::{Deserialize, Serialize};
 
-use super::home::{Home, failed};
-use super::ledger::{Invitation, InvitationRow, Ledger, hash, now_s};
+use super::home::{EnrolmentDirectory, failed};
+use super::ledger::{EnrolmentLedger, Invitation, InvitationRow, hash, now_s};
 use super::renewal::REFRESH_EVERY;
 use super::token::{self, SECRET_BYTES, certified_role, role_name};
 use super::{EnrolmentError, Result, refuse};
@@ -44,14 +44,14 @@ pub struct NewInvitation {
 
 /// Issues invitations and certificates. Each process has one, behind a lock.
 pub struct Issuer {
-    home: Home,
+    home: EnrolmentDirectory,
     /// The time since which all members trust the new CA. `certified` is the same for having certificates from it.
     trusted: Option<Instant>,
     certified: Option<Instant>,
 }
 
 /// Creates a CA in a new home, and issues the certificate of its first node. It can be interrupted and repeated.
-pub fn found(home: &Home, cluster: &str, node: &str) -> Result<()> {
+pub fn found(home: &EnrolmentDirectory, cluster: &str, node: &str) -> Result<()> {
     let key = own_key(&home.tls())?;
     create(home, cluster, 0)?.write(&home.tls())?;
     let certificate = Authority::open(&home.authority())?.issue(Role::Node, node, &key, &[])?;
@@ -59,14 +59,14 @@ pub fn found(home: &Home, cluster: &str, node: &str) -> Result<()> {
 }
 
 /// Creates a CA that is newer than one that became valid at `earlier_s`, and moves an existing CA aside.
-fn create(home: &Home, cluster: &str, earlier_s: u64) -> Result<TrustBundle> {
+fn create(home: &EnrolmentDirectory, cluster: &str, earlier_s: u64) -> Result<TrustBundle> {
     put_aside(home)?;
     Authority::create_after(&home.authority(), cluster, earlier_s)?;
     Ok(TrustBundle::read(&home.authority())?)
 }
 
 /// Renames the directory of an earlier CA, or a copy that cannot be used.
-fn put_aside(home: &Home) -> Result<()> {
+fn put_aside(home: &EnrolmentDirectory) -> Result<()> {
     let directory = home.authority();
     match std::fs::rename(&directory, with_suffix(&directory, &format!(".replaced-{}", wall_us())))
     {
@@ -77,7 +77,7 @@ fn put_aside(home: &Home) -> Result<()> {
 
 /// The first never-used name that consists of the usual prefix of this role, a number and `suffix`.
 pub(crate) fn free_name(
-    ledger: &Ledger,
+    ledger: &EnrolmentLedger,
     role: entry::Role,
     suffix: &str,
     status: &Status,
@@ -100,7 +100,7 @@ pub(crate) fn member_of<'a>(
 }
 
 impl Issuer {
-    pub fn new(home: Home) -> Issuer {
+    pub fn new(home: EnrolmentDirectory) -> Issuer {
         Issuer { home, trusted: None, certified: None }
     }
 
@@ -162,8 +162,8 @@ impl Issuer {
         Ok(true)
     }
 
-    fn with_ledger<T>(&self, change: impl FnOnce(&mut Ledger) -> Result<T>) -> Result<T> {
-        Ledger::change(&self.home, change)
+    fn with_ledger<T>(&self, change: impl FnOnce(&mut EnrolmentLedger) -> Result<T>) -> Result<T> {
+        EnrolmentLedger::change(&self.home, change)
     }
 
     /// Issues an invitation. `address` is the peer address of this node.
@@ -238,7 +238,7 @@ impl Issuer {
             expires: invitation.expires(),
             asked_by: invitation.asked_by.clone(),
         };
-        let all = Ledger::read(&self.home)?.invitations;
+        let all = EnrolmentLedger::read(&self.home)?.invitations;
         Ok(all.iter().filter(|invitation| !invitation.is_unsent).map(listed).collect())
     }
 
@@ -288,7 +288,7 @@ impl Issuer {
         caller: &CertificateFields,
     ) -> Result<Option<(entry::Role, String)>> {
         let key = Some(hash(&caller.public_key));
-        match Ledger::read(&self.home)?
+        match EnrolmentLedger::read(&self.home)?
             .invitations
             .iter()
             .rfind(|used| used.key == key && used.name == caller.identity.name)
@@ -342,7 +342,7 @@ impl Issuer {
     /// Renews the expired certificate of a member, which the caller has checked. The request needs no proof of who
     /// sends it, since the new certificate is useless without the member's private key.
     pub(crate) fn renew_expired(&self, old: &CertificateFields, status: &Status) -> Result<Reply> {
-        let ((authority, bundle), ledger) = (self.open()?, Ledger::read(&self.home)?);
+        let ((authority, bundle), ledger) = (self.open()?, EnrolmentLedger::read(&self.home)?);
         let is_current =
             member_of(status, old).is_some_and(|node| ledger.is_current(node.id, &old.serial));
         if !is_current || !old.is_from(bundle.newest()) || ledger.revoked.contains(&old.serial) {
@@ -406,7 +406,7 @@ impl Issuer {
                 quoted(&away.name)
             ));
         }
-        let ledger = Ledger::read(&self.home)?;
+        let ledger = EnrolmentLedger::read(&self.home)?;
         if ledger.revoked.contains(&own.serial) {
             return refuse(
                 "the certificate of this node was revoked: run this on another member's host",

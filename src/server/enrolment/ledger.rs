@@ -12,7 +12,7 @@ use packmaster_core::admin::rfc3339;
 use packmaster_core::admin::shell::quoted;
 use serde::{Deserialize, Serialize};
 
-use super::home::{Home, read_json, write_json};
+use super::home::{EnrolmentDirectory, read_json, write_json};
 use super::{Result, refuse};
 use crate::security::entry::sha256;
 use crate::system::{lock, wall_us};
@@ -26,7 +26,7 @@ const KEPT_S: u64 = 7 * 86_400;
 /// A member's stored record of the cluster's invitations, certificates and revocations.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Ledger {
+pub(crate) struct EnrolmentLedger {
     pub invitations: Vec<Invitation>,
     /// The names of all past and present members, and of all who have used an invitation. By default they are not
     /// given out again.
@@ -120,15 +120,18 @@ impl Invitation {
     }
 }
 
-impl Ledger {
+impl EnrolmentLedger {
     /// Changes the ledger of this node. The change is durable when this returns, and is dropped after an error.
-    pub fn change<T>(home: &Home, change: impl FnOnce(&mut Ledger) -> Result<T>) -> Result<T> {
+    pub fn change<T>(
+        home: &EnrolmentDirectory,
+        change: impl FnOnce(&mut EnrolmentLedger) -> Result<T>,
+    ) -> Result<T> {
         static TURN: Mutex<()> = Mutex::new(());
         let (_turn, file) = (lock(&TURN), home.tls().join(FILE));
-        let before: Ledger = read_json(&file)?;
+        let before: EnrolmentLedger = read_json(&file)?;
         let mut ledger = before.clone();
         // 0.3.0 kept the ledger beside the CA key. That copy may belong to another user, which `key_error` reports.
-        if let Ok(old) = read_json::<Ledger>(&home.authority().join(FILE)) {
+        if let Ok(old) = read_json::<EnrolmentLedger>(&home.authority().join(FILE)) {
             if !file.exists() {
                 ledger.members.clone_from(&old.members);
             }
@@ -141,19 +144,22 @@ impl Ledger {
         Ok(result)
     }
 
-    pub fn read(home: &Home) -> Result<Ledger> {
-        Ledger::change(home, |ledger| Ok(ledger.clone()))
+    pub fn read(home: &EnrolmentDirectory) -> Result<EnrolmentLedger> {
+        EnrolmentLedger::change(home, |ledger| Ok(ledger.clone()))
     }
 
     /// The part that other members get, as JSON.
     pub fn shared(&self) -> Vec<u8> {
-        let shared =
-            Ledger { members: BTreeMap::new(), left_behind: BTreeSet::new(), ..self.clone() };
+        let shared = EnrolmentLedger {
+            members: BTreeMap::new(),
+            left_behind: BTreeSet::new(),
+            ..self.clone()
+        };
         serde_json::to_vec(&shared).expect("texts are always representable")
     }
 
     /// Adds what another member knows.
-    pub fn merge(&mut self, other: Ledger, now_s: u64) {
+    pub fn merge(&mut self, other: EnrolmentLedger, now_s: u64) {
         for theirs in other.invitations {
             match self.invitations.iter_mut().find(|own| own.secret == theirs.secret) {
                 Some(own) => {

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use packmaster_core::admin::authority::lacks_ledger;
 use packmaster_core::admin::model::{NodeStatus, Status};
 
-use super::ledger::{Invitation, Ledger};
+use super::ledger::{EnrolmentLedger, Invitation};
 
 /// Whether any other invitation for a name would have been found. `reached` has the names of the other members whose
 /// invitations were read after the new one was written.
@@ -28,7 +28,7 @@ pub(crate) fn has_asked_enough(status: &Status, reached: &BTreeSet<String>) -> b
         || status.nodes.iter().filter(may_have_key).all(|node| is_reached(&node))
 }
 
-impl Ledger {
+impl EnrolmentLedger {
     /// Whether another open invitation has the name of the one with this secret. If the name `must_be_new`, it also
     /// counts if somebody has had the name.
     pub fn is_contested(&self, secret: &str, must_be_new: bool, now_s: u64) -> bool {
@@ -65,9 +65,9 @@ mod tests {
     /// arrives.
     #[derive(Clone, Debug, Default)]
     struct Model {
-        ledgers: [Ledger; VOTERS],
+        ledgers: [EnrolmentLedger; VOTERS],
         has_written: [bool; 2],
-        replies: [Vec<(usize, Ledger)>; 2],
+        replies: [Vec<(usize, EnrolmentLedger)>; 2],
         asked: [BTreeSet<usize>; 2],
         reached: [BTreeSet<String>; 2],
         has_decided: [bool; 2],

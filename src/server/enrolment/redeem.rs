@@ -12,7 +12,7 @@ use packmaster_proto::entry::request::Kind;
 use packmaster_proto::entry::{Redeem, Reply, Token};
 
 use super::call::call;
-use super::home::{Home, failed};
+use super::home::{EnrolmentDirectory, failed};
 use super::ledger::hash;
 use super::token::certified_role;
 use super::{EnrolmentError, Result, refuse};
@@ -26,12 +26,12 @@ const PATIENCE: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(250);
 
 /// Whether this home has got its certificate for this token.
-pub fn has_redeemed(home: &Home, token: &Token) -> bool {
+pub fn has_redeemed(home: &EnrolmentDirectory, token: &Token) -> bool {
     home.note().is_ok_and(|note| note.invitation == hash(&token.secret))
 }
 
 /// Whether this is the directory of the node or proxy that the token invites.
-pub fn belongs_to(home: &Home, token: &Token) -> bool {
+pub fn belongs_to(home: &EnrolmentDirectory, token: &Token) -> bool {
     let is_named = |issued: CertificateFields| {
         issued.identity.name == token.name && issued.identity.cluster == token.cluster
     };
@@ -40,7 +40,7 @@ pub fn belongs_to(home: &Home, token: &Token) -> bool {
 }
 
 /// Redeems a token with a new key, since an existing key may be revoked. The old key stays until that has succeeded.
-pub fn redeem(home: &Home, token: &Token) -> Result<()> {
+pub fn redeem(home: &EnrolmentDirectory, token: &Token) -> Result<()> {
     check_owner(home, token)?;
     let invitation = hash(&token.secret);
     let pending = home.tls().join(format!("pending-{}", &invitation[..16]));
@@ -82,7 +82,7 @@ pub fn redeem(home: &Home, token: &Token) -> Result<()> {
 }
 
 /// Refuses a token if the home belongs to another cluster, to another kind of owner, or to another node.
-fn check_owner(home: &Home, token: &Token) -> Result<()> {
+fn check_owner(home: &EnrolmentDirectory, token: &Token) -> Result<()> {
     let path = quoted(&home.path().to_string_lossy());
     let Ok(CertificateFields { identity, .. }) = CertificateFields::read(&home.files().cert) else {
         return Ok(());
@@ -114,7 +114,7 @@ fn check_owner(home: &Home, token: &Token) -> Result<()> {
 }
 
 /// Whether home and token share the CA or the cluster id. A rescue changes the id, and a CA replacement the CA.
-fn is_same_cluster(home: &Home, token: &Token) -> Result<bool> {
+fn is_same_cluster(home: &EnrolmentDirectory, token: &Token) -> Result<bool> {
     if TrustBundle::read(&home.tls()).is_ok_and(|bundle| bundle.has_root(&token.authority)) {
         return Ok(true);
     }

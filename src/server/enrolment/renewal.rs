@@ -8,11 +8,11 @@ use packmaster_proto::entry::{Refresh, Reply};
 use slog::{Logger, info, warn};
 
 use super::call::call;
-use super::home::Home;
+use super::home::EnrolmentDirectory;
 use super::{EnrolmentError, Result, refuse};
 use crate::config::host_and_port;
 use crate::security::issuing::{CertificateFields, TrustBundle, replace};
-use crate::security::{KeysInUse, PemFilePaths, entry};
+use crate::security::{PemFilePaths, ReloadableTlsCredentials, entry};
 
 /// How often nodes and proxies ask for a refresh. A revocation takes this long to reach them.
 pub(crate) const REFRESH_EVERY: Duration = Duration::from_secs(5);
@@ -20,7 +20,7 @@ pub(crate) const REFRESH_EVERY: Duration = Duration::from_secs(5);
 const ADDRESSES_MAX: usize = 32;
 
 /// Stores the reply of a holder of the CA key. Returns whether it had a new certificate.
-pub(crate) fn take(home: &Home, reply: &Reply) -> Result<bool> {
+pub(crate) fn take(home: &EnrolmentDirectory, reply: &Reply) -> Result<bool> {
     let (present, files) = (TrustBundle::read(&home.tls())?, home.files());
     let bundle = present.clone().updated(TrustBundle::parse(&reply.authorities, &reply.lists)?);
     if !reply.certificate.is_empty() {
@@ -40,7 +40,7 @@ pub(crate) fn take(home: &Home, reply: &Reply) -> Result<bool> {
 }
 
 /// Asks the node at this address for a refresh.
-pub(crate) fn ask(home: &Home, address: &str) -> Result<Reply> {
+pub(crate) fn ask(home: &EnrolmentDirectory, address: &str) -> Result<Reply> {
     let (tls, lists) =
         (entry::certified(&home.files().load()?), TrustBundle::read(&home.tls())?.lists());
     Ok(call(
@@ -52,7 +52,7 @@ pub(crate) fn ask(home: &Home, address: &str) -> Result<Reply> {
 }
 
 /// Asks the known members until one has the CA key. Returns whether there is a new certificate.
-fn refresh(home: &Home) -> Result<bool> {
+fn refresh(home: &EnrolmentDirectory) -> Result<bool> {
     let (mut waiting, mut asked) = (VecDeque::from(home.note()?.nodes), Vec::new());
     let mut failure = EnrolmentError::NotNow("no reachable member has the CA key".to_owned());
     while let Some(address) = waiting.pop_front().filter(|_| asked.len() < ADDRESSES_MAX) {
@@ -77,14 +77,14 @@ fn refresh(home: &Home) -> Result<bool> {
 
 /// For a command of an administrator: renews the certificate in this directory, if it is from an invitation and due.
 pub fn renew_if_due(files: &PemFilePaths) -> Result<()> {
-    match Home::of(files) {
+    match EnrolmentDirectory::of(files) {
         Some(home) if CertificateFields::read(&files.cert)?.is_due() => refresh(&home).map(drop),
         _ => Ok(()),
     }
 }
 
 /// Keeps a proxy's certificate current, on a thread of its own. Never returns.
-pub(crate) fn keep(home: &Home, keys: &KeysInUse, log: &Logger) {
+pub(crate) fn keep(home: &EnrolmentDirectory, keys: &ReloadableTlsCredentials, log: &Logger) {
     let mut failures = FailureChangeLogger::default();
     loop {
         let refreshed = refresh(home).and_then(|is_new| use_files(keys, is_new, log));
@@ -94,7 +94,7 @@ pub(crate) fn keep(home: &Home, keys: &KeysInUse, log: &Logger) {
 }
 
 /// Reloads a renewed certificate at once for new connections, without waiting for the file watch to notice.
-pub(crate) fn use_files(keys: &KeysInUse, is_new: bool, log: &Logger) -> Result<()> {
+pub(crate) fn use_files(keys: &ReloadableTlsCredentials, is_new: bool, log: &Logger) -> Result<()> {
     if is_new {
         info!(log, "the certificate was renewed"; "valid_days" => keys.reload()?.days_left());
     }

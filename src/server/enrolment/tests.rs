@@ -3,16 +3,16 @@ use packmaster_core::admin::{status, testing};
 use packmaster_proto::entry::{Invite, Redeem, Role, Token};
 use tempfile::TempDir;
 
-use super::home::Home;
+use super::home::EnrolmentDirectory;
 use super::issuer::{Issuer, found};
-use super::ledger::{Invitation, Ledger, OPEN_MAX, hash};
+use super::ledger::{EnrolmentLedger, Invitation, OPEN_MAX, hash};
 use super::{address, token};
 use crate::security::issuing::{CertificateFields, TrustBundle, own_key};
 use crate::security::{self, Authority, DAY};
 
-fn founded() -> (TempDir, Home, Issuer, Status) {
+fn founded() -> (TempDir, EnrolmentDirectory, Issuer, Status) {
     let dir = tempfile::tempdir().unwrap();
-    let home = Home::new(&dir.path().join("n1")).unwrap();
+    let home = EnrolmentDirectory::new(&dir.path().join("n1")).unwrap();
     found(&home, "shop", "n1").unwrap();
     (dir, home.clone(), Issuer::new(home), status::status(&testing::view(1)))
 }
@@ -51,7 +51,7 @@ fn a_token_is_read_as_people_paste_it_and_never_quoted() {
 
 #[test]
 fn an_invitation_works_for_one_key_until_it_expires_or_is_withdrawn() {
-    let mut ledger = Ledger::default();
+    let mut ledger = EnrolmentLedger::default();
     let invitation = |name: &str| Invitation {
         name: name.into(),
         secret: hash(name.as_bytes()),

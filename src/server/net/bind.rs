@@ -171,12 +171,12 @@ pub(crate) fn unix(listener: std::os::unix::net::UnixListener) -> io::Result<Uni
 
 impl BoundDurusListener {
     /// Returns the next client, its IP address (None on a Unix socket), and a description of it for the log.
-    pub async fn accept(&self) -> io::Result<(Accepted, Option<IpAddr>, String)> {
+    pub async fn accept(&self) -> io::Result<(AcceptedStream, Option<IpAddr>, String)> {
         match &self.socket {
             ListeningSocket::Tcp(listener) => {
                 let (stream, from) = listener.accept().await?;
                 tune_client(&stream)?;
-                Ok((Accepted::Tcp(stream), Some(from.ip()), from.to_string()))
+                Ok((AcceptedStream::Tcp(stream), Some(from.ip()), from.to_string()))
             }
             ListeningSocket::Unix(listener) => {
                 let (stream, _) = listener.accept().await?;
@@ -187,14 +187,14 @@ impl BoundDurusListener {
                     },
                     Err(_) => "a process of this machine".into(),
                 };
-                Ok((Accepted::Unix(stream), None, from))
+                Ok((AcceptedStream::Unix(stream), None, from))
             }
         }
     }
 }
 
 /// An accepted connection from which nothing was read yet.
-pub enum Accepted {
+pub enum AcceptedStream {
     Tcp(TcpStream),
     Unix(UnixStream),
 }
@@ -204,10 +204,10 @@ pub enum Accepted {
 pub struct ClientSocket(AsyncFd<OwnedFd>);
 
 impl ClientSocket {
-    pub fn of(accepted: Accepted) -> io::Result<ClientSocket> {
+    pub fn of(accepted: AcceptedStream) -> io::Result<ClientSocket> {
         ClientSocket::new(match accepted {
-            Accepted::Tcp(stream) => stream.into_std()?.into(),
-            Accepted::Unix(stream) => stream.into_std()?.into(),
+            AcceptedStream::Tcp(stream) => stream.into_std()?.into(),
+            AcceptedStream::Unix(stream) => stream.into_std()?.into(),
         })
     }
 
@@ -249,9 +249,9 @@ impl AsFd for ClientSocket {
     }
 }
 
-// The name under which 0.3.0 exported it.
+// The names under which 0.3.0 exported these.
 #[doc(hidden)]
-pub use self::BoundDurusListener as Bound;
+pub use self::{AcceptedStream as Accepted, BoundDurusListener as Bound};
 
 // The name under which 0.3.0 exported it.
 #[doc(hidden)]

@@ -16,7 +16,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::runtime::reactor::InputSender;
-use crate::security::{CertFilesStamp, DAY, KeysInUse, PemFilePaths, SecurityError};
+use crate::security::{CertFilesStamp, DAY, PemFilePaths, ReloadableTlsCredentials, SecurityError};
 
 /// The interval between polls. Changed files are read only once they are the same in two consecutive polls, since
 /// several files are copied one after the other.
@@ -24,7 +24,7 @@ pub(crate) const POLL_EVERY: Duration = Duration::from_secs(2);
 
 /// Reloads this node's certificate when its files change, and warns before it expires.
 pub struct CertificateWatch {
-    keys: Arc<KeysInUse>,
+    keys: Arc<ReloadableTlsCredentials>,
     /// The stamp of the files when they were last read. `seen` is their stamp at the last poll.
     read: CertFilesStamp,
     seen: CertFilesStamp,
@@ -45,10 +45,12 @@ enum CertificateChange {
 }
 
 impl CertificateWatch {
-    pub fn open(files: &PemFilePaths) -> Result<(Arc<KeysInUse>, CertificateWatch), SecurityError> {
+    pub fn open(
+        files: &PemFilePaths,
+    ) -> Result<(Arc<ReloadableTlsCredentials>, CertificateWatch), SecurityError> {
         // Take the stamp first, so that the next poll notices a change made while the files are being read.
         let read = CertFilesStamp::of(files);
-        let keys = Arc::new(KeysInUse::open(files.clone())?);
+        let keys = Arc::new(ReloadableTlsCredentials::open(files.clone())?);
         // The configuration check at startup has already warned of the expiry.
         let warned = expires_soon(&keys).then(Instant::now);
         let (seen, unused) = (read.clone(), String::new());
@@ -150,14 +152,14 @@ impl CertificateWatch {
     }
 }
 
-fn warn_of_expiry(keys: &KeysInUse, log: &Logger) {
+fn warn_of_expiry(keys: &ReloadableTlsCredentials, log: &Logger) {
     if let Some(warning) = keys.get().expiry_warning() {
         warn!(log, "the certificate of this process {}", warning;
             "file" => keys.files().cert.display(), "days_left" => keys.get().days_left());
     }
 }
 
-fn expires_soon(keys: &KeysInUse) -> bool {
+fn expires_soon(keys: &ReloadableTlsCredentials) -> bool {
     keys.get().days_left() < EXPIRES_SOON_DAYS
 }
 

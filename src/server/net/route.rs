@@ -31,7 +31,7 @@ const MUTE_MAX: usize = 8;
 
 /// Why an attempt to connect to a peer has failed.
 #[derive(Debug, PartialEq)]
-pub enum Failure {
+pub enum ConnectFailure {
     /// All addresses of the peer refuse, so it is not running.
     Refused,
     /// A new process answers, which has no core yet. So the previous process has exited.
@@ -45,25 +45,27 @@ pub enum Failure {
     Other(String),
 }
 
-impl Failure {
-    fn and(self, other: Failure) -> Failure {
+impl ConnectFailure {
+    fn and(self, other: ConnectFailure) -> ConnectFailure {
         match (self, other) {
-            (Failure::Refused, other) => other,
-            (failure, Failure::Refused) => failure,
-            (Failure::Other(one), Failure::Other(two)) => Failure::Other(format!("{one}; {two}")),
+            (ConnectFailure::Refused, other) => other,
+            (failure, ConnectFailure::Refused) => failure,
+            (ConnectFailure::Other(one), ConnectFailure::Other(two)) => {
+                ConnectFailure::Other(format!("{one}; {two}"))
+            }
             (failure, _) => failure,
         }
     }
 }
 
-impl From<io::Error> for Failure {
-    fn from(error: io::Error) -> Failure {
+impl From<io::Error> for ConnectFailure {
+    fn from(error: io::Error) -> ConnectFailure {
         match error.kind() {
-            io::ErrorKind::ConnectionRefused => Failure::Refused,
+            io::ErrorKind::ConnectionRefused => ConnectFailure::Refused,
             io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe => {
-                Failure::Reset(error.to_string())
+                ConnectFailure::Reset(error.to_string())
             }
-            _ => Failure::Other(error.to_string()),
+            _ => ConnectFailure::Other(error.to_string()),
         }
     }
 }
@@ -92,7 +94,7 @@ impl PeerConnector {
         PeerConnector { address: address.to_string(), state: Mutex::default() }
     }
 
-    pub async fn connect(&self) -> Result<TcpStream, Failure> {
+    pub async fn connect(&self) -> Result<TcpStream, ConnectFailure> {
         let mut addresses = self.addresses().await?;
         addresses
             .sort_by_key(|address| lock(&self.state).mute.iter().position(|mute| mute == address));
@@ -106,15 +108,15 @@ impl PeerConnector {
     /// Or it may use the same ports as an earlier connection in TIME_WAIT, which delays the refusal by 10 ms.
     pub async fn unless_refused<T>(
         &self,
-        attempt: impl Future<Output = Result<T, Failure>>,
-    ) -> Result<T, Failure> {
+        attempt: impl Future<Output = Result<T, ConnectFailure>>,
+    ) -> Result<T, ConnectFailure> {
         let again = async {
             sleep(ASK_AGAIN_AFTER).await;
             self.connect().await
         };
         tokio::select! {
             ended = attempt => ended,
-            Err(Failure::Refused) = again => Err(Failure::Refused),
+            Err(ConnectFailure::Refused) = again => Err(ConnectFailure::Refused),
         }
     }
 
@@ -134,7 +136,7 @@ impl PeerConnector {
         lock(&self.state).mute.clear();
     }
 
-    async fn addresses(&self) -> Result<Vec<SocketAddr>, Failure> {
+    async fn addresses(&self) -> Result<Vec<SocketAddr>, ConnectFailure> {
         if let Ok(address) = self.address.parse() {
             return Ok(vec![address]);
         }
@@ -157,15 +159,17 @@ impl PeerConnector {
         match (found, good) {
             (Ok(found), _) if !found.is_empty() => Ok(found),
             (_, Some(good)) => Ok(vec![good]),
-            (Ok(_), None) => Err(Failure::Other("its host name has no IP address".into())),
-            (Err(error), None) => Err(Failure::Other(format!("cannot resolve its name: {error}"))),
+            (Ok(_), None) => Err(ConnectFailure::Other("its host name has no IP address".into())),
+            (Err(error), None) => {
+                Err(ConnectFailure::Other(format!("cannot resolve its name: {error}")))
+            }
         }
     }
 }
 
-async fn first_of(addresses: Vec<SocketAddr>) -> Result<(TcpStream, SocketAddr), Failure> {
+async fn first_of(addresses: Vec<SocketAddr>) -> Result<(TcpStream, SocketAddr), ConnectFailure> {
     let mut attempts = JoinSet::new();
-    let mut failure = Failure::Refused;
+    let mut failure = ConnectFailure::Refused;
     let mut next = addresses.into_iter();
     loop {
         if let Some(address) = next.next() {
@@ -183,14 +187,14 @@ async fn first_of(addresses: Vec<SocketAddr>) -> Result<(TcpStream, SocketAddr),
     }
 }
 
-async fn attempt(address: SocketAddr) -> Result<(TcpStream, SocketAddr), Failure> {
+async fn attempt(address: SocketAddr) -> Result<(TcpStream, SocketAddr), ConnectFailure> {
     let connected = timeout(CONNECT_WITHIN, TcpStream::connect(address)).await;
     let stream = connected
-        .map_err(|_| Failure::Other(format!("{address} does not answer")))?
-        .map_err(Failure::from)?;
+        .map_err(|_| ConnectFailure::Other(format!("{address} does not answer")))?
+        .map_err(ConnectFailure::from)?;
     // A connection to an unused port of the ephemeral range can connect to itself.
     if stream.local_addr().ok() == stream.peer_addr().ok() {
-        return Err(Failure::Refused);
+        return Err(ConnectFailure::Refused);
     }
     tune(&stream)?;
     Ok((stream, address))
@@ -227,15 +231,15 @@ mod tests {
         assert_eq!(address, good);
         assert!(began.elapsed() >= NEXT_AFTER && began.elapsed() < CONNECT_WITHIN);
         let failure = first_of(vec![silent, closed()]).await.unwrap_err();
-        assert_eq!(failure, Failure::Other(format!("{silent} does not answer")));
-        assert_eq!(first_of(vec![closed(), closed()]).await.unwrap_err(), Failure::Refused);
+        assert_eq!(failure, ConnectFailure::Other(format!("{silent} does not answer")));
+        assert_eq!(first_of(vec![closed(), closed()]).await.unwrap_err(), ConnectFailure::Refused);
     }
 
     #[tokio::test]
     async fn a_closed_port_is_noticed_although_the_first_attempt_gets_no_answer() {
-        let unanswered = std::future::pending::<Result<(), Failure>>();
+        let unanswered = std::future::pending::<Result<(), ConnectFailure>>();
         let route = PeerConnector::new(&closed().to_string());
-        assert_eq!(route.unless_refused(unanswered).await, Err(Failure::Refused));
+        assert_eq!(route.unless_refused(unanswered).await, Err(ConnectFailure::Refused));
         let there = TcpListener::bind("127.0.0.1:0").unwrap();
         let slow = async {
             sleep(10 * ASK_AGAIN_AFTER).await;
@@ -258,7 +262,9 @@ mod tests {
         route.connect().await.unwrap();
         assert!(began.elapsed() >= LOOK_UP_BESIDE && lock(&route.state).look_up.is_some());
         let unknown = PeerConnector::new("no.such.name.invalid:1");
-        let Err(Failure::Other(why)) = unknown.connect().await else { panic!("it has no address") };
+        let Err(ConnectFailure::Other(why)) = unknown.connect().await else {
+            panic!("it has no address")
+        };
         assert!(why.starts_with("cannot resolve its name"), "{why}");
     }
 }

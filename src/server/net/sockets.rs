@@ -29,16 +29,16 @@ pub fn tune(stream: &TcpStream) -> io::Result<()> {
 }
 
 /// The signal to stop. Dropping it gives the signal as well.
-pub struct Stop(watch::Sender<bool>);
+pub struct ShutdownSender(watch::Sender<bool>);
 
-/// The receiving side of a `Stop`.
+/// The receiving side of a `ShutdownSender`.
 #[derive(Clone)]
-pub struct StopSeen(watch::Receiver<bool>);
+pub struct ShutdownReceiver(watch::Receiver<bool>);
 
-impl Stop {
-    pub fn pair() -> (Stop, StopSeen) {
+impl ShutdownSender {
+    pub fn pair() -> (ShutdownSender, ShutdownReceiver) {
         let (sender, receiver) = watch::channel(false);
-        (Stop(sender), StopSeen(receiver))
+        (ShutdownSender(sender), ShutdownReceiver(receiver))
     }
 
     pub fn give(&self) {
@@ -46,10 +46,14 @@ impl Stop {
     }
 }
 
-impl StopSeen {
+impl ShutdownReceiver {
     /// Returns when the signal is given.
     pub async fn seen(&self) {
         // An error means that the sender was dropped, which counts as the signal.
         let _ = self.0.clone().wait_for(|stop| *stop).await;
     }
 }
+
+// The names under which 0.3.0 exported these.
+#[doc(hidden)]
+pub use self::{ShutdownReceiver as StopSeen, ShutdownSender as Stop};

@@ -26,20 +26,20 @@ pub(crate) fn reduce_places(permille: usize) {
 pub type Place = oneshot::Receiver<()>;
 
 /// The connection slots of one port that are in use, oldest first.
-pub struct StrangerSlots {
+pub struct UnknownConnectionSlots {
     held: VecDeque<oneshot::Sender<()>>,
     max: usize,
 }
 
-impl Default for StrangerSlots {
-    fn default() -> StrangerSlots {
-        StrangerSlots::new(PLACES)
+impl Default for UnknownConnectionSlots {
+    fn default() -> UnknownConnectionSlots {
+        UnknownConnectionSlots::new(PLACES)
     }
 }
 
-impl StrangerSlots {
-    pub fn new(max: usize) -> StrangerSlots {
-        StrangerSlots { held: VecDeque::new(), max }
+impl UnknownConnectionSlots {
+    pub fn new(max: usize) -> UnknownConnectionSlots {
+        UnknownConnectionSlots { held: VecDeque::new(), max }
     }
 
     /// A place for a new connection, and whether an old one must close for it.
@@ -68,7 +68,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_oldest_connection_closes_when_all_places_are_taken() {
-        let mut places = StrangerSlots::default();
+        let mut places = UnknownConnectionSlots::default();
         let mut held: Vec<Place> = Vec::new();
         for _ in 0..PLACES {
             held.push(places.take().await.0);
@@ -87,7 +87,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_burst_of_connections_does_not_outrun_the_closing_of_old_ones() {
-        let (mut places, open) = (StrangerSlots::default(), Arc::new(()));
+        let (mut places, open) = (UnknownConnectionSlots::default(), Arc::new(()));
         let accepting = tokio::spawn(async move {
             for _ in 0..4 * PLACES {
                 let (connection, (place, _)) = (open.clone(), places.take().await);

@@ -37,19 +37,19 @@ use super::disk_space::{MaybeDiskFullError, when_there_is_space};
 use super::peers::hello::OwnIdentity;
 use super::peers::join;
 use super::server::{
-    CoreInputChannel, Exit, NodeResources, mind_signals, runtime, serve, stop_on_signals,
-    stop_with_stdin,
+    CoreInputChannel, NodeExitOutcome, NodeResources, mind_signals, runtime, serve,
+    stop_on_signals, stop_with_stdin,
 };
 use super::starting::StartupServer;
-use crate::config::{Config, ConfigError, Finding, HostSystemFiles, Tls};
+use crate::config::{Config, ConfigError, HostConfigProblem, HostSystemFiles, Tls};
 use crate::enrolment::EnrolmentError;
-use crate::enrolment::home::Home;
+use crate::enrolment::home::EnrolmentDirectory;
 use crate::enrolment::issuer::Issuer;
 use crate::errln;
 use crate::net::activation::{ActivationError, SystemdListener};
 use crate::net::admission::IpAllowlistFilter;
 use crate::net::certificate::CertificateWatch;
-use crate::net::sockets::{Stop, StopSeen};
+use crate::net::sockets::{ShutdownReceiver, ShutdownSender};
 use crate::net::{ServeError, activation, bind};
 use crate::node::recording::{RecordedCore, end_on_panic};
 use crate::runtime::first_process::Pid1StartupSignals;
@@ -60,7 +60,7 @@ use crate::runtime::{STOP_WITHIN, process_info, systemd, threads};
 use crate::security::{SecurityError, TransportSecurity};
 use crate::system::disk_error;
 use crate::telemetry::metrics::{self, Exposition};
-use crate::telemetry::monitor::Monitor;
+use crate::telemetry::monitor::NodeTelemetryState;
 use crate::telemetry::{self, Logging, TelemetryError};
 use futures_util::FutureExt;
 
@@ -120,7 +120,8 @@ pub fn run(args: Args) -> ExitCode {
     let program = std::env::current_exe().unwrap_or_else(|_| "packmaster".into());
     let begun =
         Config::load(&args.config, &args.overrides).map_err(NodeError::from).and_then(|config| {
-            let (passed, has_console) = (activation::passed()?, Home::of_node(&config).is_some());
+            let (passed, has_console) =
+                (activation::passed()?, EnrolmentDirectory::of_node(&config).is_some());
             Ok((
                 passed,
                 telemetry::log::start_for(&config.log, &config.me().name, has_console)?,
@@ -141,9 +142,11 @@ pub fn run(args: Args) -> ExitCode {
     let process = process_info::process(&args.config, &args.overrides, &config.data);
     let has_log_file = config.log.file.is_some();
     let has_passed = !passed.is_empty();
-    let home = Home::of_node(&config);
+    let home = EnrolmentDirectory::of_node(&config);
     let is_removed = || {
-        let Some(notice) = home.as_ref().and_then(Home::removal_notice) else { return false };
+        let Some(notice) = home.as_ref().and_then(EnrolmentDirectory::removal_notice) else {
+            return false;
+        };
         errln!("packmaster: {notice}");
         // systemd restarts a service that exits before it was ready.
         systemd::waiting(&notice);
@@ -158,8 +161,10 @@ pub fn run(args: Args) -> ExitCode {
             start_again(&program, has_passed)
         }
         Ok(exit) if !exit.failed => {
-            if let Some(Err(error)) =
-                home.as_ref().filter(|_| exit.reason == REMOVED).map(Home::mark_removed)
+            if let Some(Err(error)) = home
+                .as_ref()
+                .filter(|_| exit.reason == REMOVED)
+                .map(EnrolmentDirectory::mark_removed)
             {
                 warn!(log, "cannot record that this node was removed"; "why" => %error);
             }
@@ -218,10 +223,10 @@ struct StateAcrossRestarts {
     runtime: Runtime,
     hung_up: Arc<Notify>,
     /// Handed to the signal handlers when the first core is ready. Until then, a signal terminates the process.
-    stop: Option<Arc<Stop>>,
+    stop: Option<Arc<ShutdownSender>>,
     early_signals: Pid1StartupSignals,
     last_signals: StopSignalsBeforeExec,
-    asked_to_stop: StopSeen,
+    asked_to_stop: ShutdownReceiver,
     /// The directory and the verified file, which the next core need not read again.
     kept: Option<(PreparedDataDirectory, Shelf)>,
 }
@@ -232,13 +237,13 @@ fn run_node(
     mut passed: Vec<SystemdListener>,
     args: &Args,
     logging: &Logging,
-) -> Result<Exit, NodeError> {
+) -> Result<NodeExitOutcome, NodeError> {
     let log = &logging.log;
     let early_signals = Pid1StartupSignals::end_the_process();
     let runtime = runtime()?;
     let hung_up = Arc::new(Notify::new());
     mind_signals(&runtime, logging.reopen.clone(), hung_up.clone(), log.clone())?;
-    let (stop, asked_to_stop) = Stop::pair();
+    let (stop, asked_to_stop) = ShutdownSender::pair();
     let stop = Arc::new(stop);
     if args.exit_with_stdin {
         let early_signals = early_signals.clone();
@@ -270,13 +275,13 @@ fn run_node(
             lasting.runtime.shutdown_background();
             if exit.again && lasting.last_signals.close() {
                 info!(log, "asked to stop, so this node does not start again");
-                return Ok(Exit { again: false, failed: false, ..exit });
+                return Ok(NodeExitOutcome { again: false, failed: false, ..exit });
             }
             return Ok(exit);
         }
         info!(log, "starting again with the verified file");
-        // A node created by `serve` or `join` (it has a `Home`) rewrites its configuration while it runs.
-        if Home::of_node(&config).is_some() {
+        // A node created by `serve` or `join` (it has a `EnrolmentDirectory`) rewrites its configuration while it runs.
+        if EnrolmentDirectory::of_node(&config).is_some() {
             config = Config::load(&args.config, &args.overrides)?;
         }
     }
@@ -289,7 +294,7 @@ fn run_core(
     passed: Vec<SystemdListener>,
     lasting: &mut StateAcrossRestarts,
     logging: &Logging,
-) -> Result<Exit, NodeError> {
+) -> Result<NodeExitOutcome, NodeError> {
     let log = &logging.log;
     let StateAcrossRestarts {
         runtime,
@@ -303,7 +308,7 @@ fn run_core(
     let version = env!("CARGO_PKG_VERSION");
     let name = config.me().name.clone();
     info!(log, "packmaster"; "version" => version, "node" => name, "cluster" => &config.cluster);
-    if let Some(home) = Home::of_node(&config)
+    if let Some(home) = EnrolmentDirectory::of_node(&config)
         && Issuer::new(home).renew_own()?
     {
         info!(log, "the certificate was not valid at this time, and has been renewed");
@@ -330,7 +335,7 @@ fn run_core(
             metrics::process::limits(&limits.told(), out);
             metrics::process::denied(&admission.denied(), out);
         };
-        Monitor::start(&config, logging, Box::new(more))?
+        NodeTelemetryState::start(&config, logging, Box::new(more))?
     };
     let begin = || {
         begin(
@@ -428,7 +433,7 @@ fn run_core(
         end_cleanly(&*prepared.disk, core.generation(), log);
     }
     if salvage.is_decided() && !exit.failed {
-        return Ok(Exit { again: true, ..exit });
+        return Ok(NodeExitOutcome { again: true, ..exit });
     }
     if exit.again && exit.is_durable {
         *kept = untouched_file(core).map(|shelf| (prepared, shelf));
@@ -441,11 +446,14 @@ fn check_host(config: &Config, log: &Logger) -> Result<HostSystemFiles, NodeErro
     let host = HostSystemFiles::this();
     for finding in config.findings(&host) {
         match finding {
-            Finding::Odd(text) => warn!(log, "{}", text),
-            Finding::Wrong(text) => return Err(NodeError::Host(text)),
+            HostConfigProblem::Odd(text) => warn!(log, "{}", text),
+            HostConfigProblem::Wrong(text) => return Err(NodeError::Host(text)),
         }
     }
-    match (bind::check_local("listen.peer", &config.listen.peer), Home::of_node(config)) {
+    match (
+        bind::check_local("listen.peer", &config.listen.peer),
+        EnrolmentDirectory::of_node(config),
+    ) {
         (Ok(()), _) => Ok(host),
         (Err(error), None) => Err(ServeError::from(error).into()),
         (Err(error), Some(home)) => Err(NodeError::Host(format!(

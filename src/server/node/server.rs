@@ -22,7 +22,7 @@ use tokio::time::timeout;
 
 use super::admin::admin_gateway::AdminGateway;
 use super::admin::http_port::HttpPort;
-use super::clients::connections::{CloseCause, DurusPort, ReplyBatcher};
+use super::clients::connections::{CloseCause, ReplyBatcher, SharedClientState};
 use super::clients::durus_listener;
 use super::clients::durus_listener::ListenerAccessRules;
 use super::clients::limits::LimitHitCounters;
@@ -31,7 +31,7 @@ use super::peers::address_book::{AddressBook, has_moved};
 use super::peers::hello::OwnIdentity;
 use super::peers::host_socket::HostListener;
 use super::peers::links::{Links, SharedLinkContext};
-use super::peers::listener::{LatestConnections, PeerPort};
+use super::peers::listener::{LatestConnections, PeerPortContext};
 use super::peers::{host_socket, listener};
 use crate::config::Config;
 use crate::disk::release::drop_behind;
@@ -40,16 +40,16 @@ use crate::net::activation::SystemdListener;
 use crate::net::admission::IpAllowlistFilter;
 use crate::net::bind;
 use crate::net::bind::BoundDurusListener;
-use crate::net::sockets::{Stop, StopSeen};
+use crate::net::sockets::{ShutdownReceiver, ShutdownSender};
 use crate::runtime::reactor::{InputSender, Reactor};
 use crate::runtime::readers::Readers;
-use crate::runtime::run_loop::{Clock, Machine, Outlet};
+use crate::runtime::run_loop::{ActionSink, Clock, Machine};
 use crate::runtime::systemd::Watchdog;
 pub use crate::runtime::threads::RaftStore;
-use crate::runtime::threads::{Jobs, RaftWork, Worker};
+use crate::runtime::threads::{JobThreads, RaftWork, Worker};
 use crate::runtime::{STOP_WITHIN, readers, run_loop, systemd, threads};
 use crate::security::TransportSecurity;
-use crate::telemetry::Reopen;
+use crate::telemetry::LogReopenTrigger;
 use crate::telemetry::observer::Observer;
 
 /// Sockets need little time, and everything slow has its own thread.
@@ -64,7 +64,7 @@ const ORPHAN_STOPS_WITHIN: Duration = Duration::from_secs(10);
 
 /// Why the node stopped.
 #[derive(Debug, PartialEq)]
-pub struct Exit {
+pub struct NodeExitOutcome {
     pub reason: String,
     pub failed: bool,
     /// The node must be started again.
@@ -114,13 +114,13 @@ pub fn serve<M: Machine>(
     machine: &mut M,
     inlet: CoreInputChannel,
     runtime: &Runtime,
-) -> Result<Exit, ServeError> {
+) -> Result<NodeExitOutcome, ServeError> {
     let CoreInputChannel { to_core, mut reactor } = inlet;
     let (clock, log) = (parts.clock, parts.log.clone());
     let mut observer = std::mem::take(&mut parts.observer);
     let busy_poll_us = parts.config.timing.busy_poll_us.unwrap_or(BUSY_POLL_US);
     reactor.set_busy_poll(Duration::from_micros(busy_poll_us));
-    let (stop, seen) = Stop::pair();
+    let (stop, seen) = ShutdownSender::pair();
     let mut tasks = JoinSet::new();
     let mut outlets = {
         let _inside = runtime.enter();
@@ -158,7 +158,7 @@ pub fn serve<M: Machine>(
     if runtime.block_on(async { timeout(STOP_WITHIN, ended).await }).is_err() {
         warn!(log, "some connections could not be closed in time and are dropped");
     }
-    Ok(Exit { is_durable, ..exit })
+    Ok(NodeExitOutcome { is_durable, ..exit })
 }
 
 /// The runtime with the threads for the sockets.
@@ -172,7 +172,11 @@ pub fn runtime() -> Result<Runtime, ServeError> {
 }
 
 /// SIGTERM and SIGINT trigger `stop`. At the second signal the process exits at once.
-pub fn stop_on_signals(runtime: &Runtime, stop: Arc<Stop>, log: Logger) -> Result<(), ServeError> {
+pub fn stop_on_signals(
+    runtime: &Runtime,
+    stop: Arc<ShutdownSender>,
+    log: Logger,
+) -> Result<(), ServeError> {
     let failed = |source| ServeError::Start { what: "to listen for signals", source };
     let _inside = runtime.enter();
     let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
@@ -197,7 +201,7 @@ pub fn stop_on_signals(runtime: &Runtime, stop: Arc<Stop>, log: Logger) -> Resul
 /// process.
 pub fn mind_signals(
     runtime: &Runtime,
-    reopen: Reopen,
+    reopen: LogReopenTrigger,
     hung_up: Arc<Notify>,
     log: Logger,
 ) -> Result<(), ServeError> {
@@ -224,7 +228,7 @@ pub fn mind_signals(
 /// Triggers `stop` when standard input ends, and exits if the node does not stop in time: the program that started the
 /// node is gone and can no longer kill it. A process that `is_starting` exits at once.
 pub fn stop_with_stdin(
-    stop: Arc<Stop>,
+    stop: Arc<ShutdownSender>,
     is_starting: impl Fn() -> bool + Send + 'static,
     log: Logger,
 ) -> Result<(), ServeError> {
@@ -260,7 +264,7 @@ struct NodeActionDispatcher {
     disk_tasks: Vec<(u64, DiskTask)>,
     raft: Worker<RaftWork>,
     readers: Readers,
-    jobs: Jobs,
+    jobs: JobThreads,
     log: Logger,
 }
 
@@ -269,7 +273,7 @@ impl NodeActionDispatcher {
         parts: NodeResources,
         to_core: InputSender,
         runtime: &Runtime,
-        stop: &StopSeen,
+        stop: &ShutdownReceiver,
         tasks: &mut JoinSet<()>,
     ) -> Result<NodeActionDispatcher, ServeError> {
         let NodeResources {
@@ -308,7 +312,7 @@ impl NodeActionDispatcher {
         let links = Links::new(wiring);
 
         let taken = &config.limits.clients;
-        let durus_port = DurusPort::new(
+        let durus_port = SharedClientState::new(
             taken,
             gateway.client_names(),
             limits,
@@ -328,7 +332,7 @@ impl NodeActionDispatcher {
                 stop.clone(),
             ));
         }
-        let peer_port = PeerPort {
+        let peer_port = PeerPortContext {
             book: book.clone(),
             me,
             guard,
@@ -352,7 +356,7 @@ impl NodeActionDispatcher {
         tasks.spawn(serve_pages(pages, http, stop.clone(), log.clone()));
         let clients = ReplyBatcher::new(durus_port.clients.clone(), to_core.clone());
         super::admin::hooks::start(&config.hooks, &gateway, stop, &log, tasks);
-        let jobs = Jobs::new(disk, to_core, log.clone());
+        let jobs = JobThreads::new(disk, to_core, log.clone());
         let disk = disk_worker;
         Ok(NodeActionDispatcher {
             config,
@@ -388,8 +392,8 @@ impl NodeActionDispatcher {
     }
 }
 
-impl Outlet<Exit> for NodeActionDispatcher {
-    fn dispatch(&mut self, action: Action) -> ControlFlow<Exit> {
+impl ActionSink<NodeExitOutcome> for NodeActionDispatcher {
+    fn dispatch(&mut self, action: Action) -> ControlFlow<NodeExitOutcome> {
         match action {
             Action::Send { to, message } => self.links.send(to, message, &self.log),
             Action::Connect { members, origin, last_node } => {
@@ -444,8 +448,8 @@ impl Outlet<Exit> for NodeActionDispatcher {
     }
 }
 
-fn ends(reason: String, failed: bool, again: bool) -> ControlFlow<Exit> {
-    ControlFlow::Break(Exit { reason, failed, again, is_durable: false })
+fn ends(reason: String, failed: bool, again: bool) -> ControlFlow<NodeExitOutcome> {
+    ControlFlow::Break(NodeExitOutcome { reason, failed, again, is_durable: false })
 }
 
 /// All listening sockets of this node.
@@ -483,7 +487,7 @@ async fn bind_all(
 pub(crate) async fn serve_pages(
     pages: axum::Router,
     readers: HttpPort,
-    stop: StopSeen,
+    stop: ShutdownReceiver,
     log: Logger,
 ) {
     let stopped = stop.clone();
@@ -501,4 +505,4 @@ pub(crate) async fn serve_pages(
 
 // The names under which 0.3.0 exported these.
 #[doc(hidden)]
-pub use self::{CoreInputChannel as Inlet, NodeResources as Parts};
+pub use self::{CoreInputChannel as Inlet, NodeExitOutcome as Exit, NodeResources as Parts};

@@ -23,10 +23,10 @@ use tokio::time::{sleep, timeout};
 use super::admin::http_port::HttpPort;
 use super::peers::{host_socket, listener};
 use crate::config::Config;
-use crate::enrolment::home::Home;
+use crate::enrolment::home::EnrolmentDirectory;
 use crate::net::admission::{IpAllowlistFilter, PortKind};
 use crate::net::frame::{self, FrameReader, HELLO_BYTES_MAX};
-use crate::net::strangers::StrangerSlots;
+use crate::net::strangers::UnknownConnectionSlots;
 use crate::net::{ACCEPT_PAUSE, HELLO_WITHIN, ServeError, bind};
 use crate::runtime::STOP_WITHIN;
 use crate::runtime::startup::{self, StartupStage};
@@ -50,7 +50,9 @@ impl StartupServer {
         guard: &TransportSecurity,
         log: &Logger,
     ) -> Result<StartupServer, ServeError> {
-        if let (Some(_), TransportSecurity::Tls { keys, .. }) = (Home::of_node(config), guard) {
+        if let (Some(_), TransportSecurity::Tls { keys, .. }) =
+            (EnrolmentDirectory::of_node(config), guard)
+        {
             keys.open_entry();
         }
         startup::preparing();
@@ -151,7 +153,7 @@ async fn accept(
     guard: TransportSecurity,
     cluster: String,
 ) {
-    let mut places = StrangerSlots::default();
+    let mut places = UnknownConnectionSlots::default();
     loop {
         match port.accept().await {
             Ok((stream, from)) if admission.admits(PortKind::Peer, from.ip()) => {

@@ -22,8 +22,8 @@ use slog::Logger;
 use super::clients::limits::LimitHitCounters;
 use super::peers::address_book;
 use super::peers::hello::OwnIdentity;
-use super::peers::tokens::Tokens;
-use super::server::{CoreInputChannel, Exit, NodeResources, runtime, serve};
+use super::peers::tokens::AddressValidationTokens;
+use super::server::{CoreInputChannel, NodeExitOutcome, NodeResources, runtime, serve};
 use crate::config::{ByteSize, Config, RawConfig, RawLimits, RawMember};
 use crate::disk::posix::PosixDisk;
 use crate::net::admission::IpAllowlistFilter;
@@ -162,7 +162,7 @@ struct Node {
     config: Config,
     to_core: InputSender,
     events: Receiver<Event>,
-    thread: Option<JoinHandle<Exit>>,
+    thread: Option<JoinHandle<NodeExitOutcome>>,
     log: Lines,
 }
 
@@ -214,7 +214,7 @@ impl Node {
         self.to_core.put(Input::JobProgress { job: to, permille: what, moved: 0 });
     }
 
-    fn stop(&mut self) -> Exit {
+    fn stop(&mut self) -> NodeExitOutcome {
         self.to_core.put(Input::Stop);
         self.thread.take().unwrap().join().unwrap()
     }
@@ -253,7 +253,7 @@ fn connect(address: &str) -> TcpStream {
 fn me(node: u64) -> OwnIdentity {
     let disk_uuid = [node as u8; 16];
     let (cluster, node, boot) = ("test".into(), NodeId(node), BootId(node));
-    let tokens = Tokens::new((1..=3).map(NodeId)).unwrap();
+    let tokens = AddressValidationTokens::new((1..=3).map(NodeId)).unwrap();
     let name = format!("n{node}");
     let (member, agreed, last_node) = (Arc::default(), Arc::default(), Arc::default());
     let moved = Arc::default();
@@ -471,7 +471,12 @@ fn messages_arrive_on_every_lane_and_a_dead_peer_is_noticed_at_once() {
         let stopping = Instant::now();
         assert_eq!(
             two.stop(),
-            Exit { reason: "asked".into(), failed: false, again: false, is_durable: true }
+            NodeExitOutcome {
+                reason: "asked".into(),
+                failed: false,
+                again: false,
+                is_durable: true
+            }
         );
         one.wait_for(&Event::Down { peer: NodeId(2), refused: true });
         let took = stopping.elapsed();

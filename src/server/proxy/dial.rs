@@ -13,12 +13,12 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::net::frame::{ADMIN_BYTES_MAX, FrameError, FrameReader};
-use crate::net::route::{Failure, PeerConnector};
+use crate::net::route::{ConnectFailure, PeerConnector};
 use crate::net::sockets::tune;
 use crate::net::{HELLO_WITHIN, frame};
 use crate::node::clients::proxy_link::ProxyLinks;
 use crate::runtime::backoff::Backoff;
-use crate::security::{Keys, MaybeTlsStream, Role, TransportSecurity, explain};
+use crate::security::{LoadedTlsCredentials, MaybeTlsStream, Role, TransportSecurity, explain};
 
 const RETRY: Backoff = Backoff::from_millis(10, 250);
 const NO_NODE: &str = "no node answers here: check that this is a peer address, as for ctl, and that listen.allow.peer \
@@ -60,7 +60,7 @@ impl Dialer {
     }
 
     /// The proxy's TLS keys; None without TLS.
-    pub fn keys(&self) -> Option<Arc<Keys>> {
+    pub fn keys(&self) -> Option<Arc<LoadedTlsCredentials>> {
         let TransportSecurity::Tls { keys, .. } = &self.guard else { return None };
         Some(keys.get())
     }
@@ -135,12 +135,12 @@ impl Dialer {
         route: &PeerConnector,
     ) -> Result<(FrameReader<MaybeTlsStream>, Hello), LinkDownReason> {
         let stream = route.connect().await.map_err(|failure| match failure {
-            Failure::Refused => LinkDownReason::Unreachable("connection refused".to_owned()),
-            Failure::Starting => LinkDownReason::Unreachable(STARTING.to_owned()),
-            Failure::Other(why) => LinkDownReason::Unreachable(why),
-            Failure::Reset(why) | Failure::TurnedAway(why) | Failure::Unusable(why) => {
-                LinkDownReason::Refused(why)
-            }
+            ConnectFailure::Refused => LinkDownReason::Unreachable("connection refused".to_owned()),
+            ConnectFailure::Starting => LinkDownReason::Unreachable(STARTING.to_owned()),
+            ConnectFailure::Other(why) => LinkDownReason::Unreachable(why),
+            ConnectFailure::Reset(why)
+            | ConnectFailure::TurnedAway(why)
+            | ConnectFailure::Unusable(why) => LinkDownReason::Refused(why),
         })?;
         tune(&stream).map_err(|error| LinkDownReason::Unreachable(error.to_string()))?;
         let socket = self

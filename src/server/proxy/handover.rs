@@ -39,7 +39,7 @@ use tokio::time::{sleep, timeout};
 use super::signals::ReloadSafeSignals;
 use crate::config::ProxyConfig;
 use crate::net::bind::BoundDurusListener;
-use crate::node::clients::connections::DurusPort;
+use crate::node::clients::connections::SharedClientState;
 use crate::node::clients::durus_listener::InheritedClient;
 
 /// The environment variable for the new program: `TRY` followed by the cluster's origin, or `TAKE`.
@@ -67,7 +67,7 @@ struct Manifest {
 
 /// The sessions and sockets that the previous program has handed over.
 #[derive(Default)]
-pub struct Inherited {
+pub struct InheritedProxyState {
     pub sessions: Vec<u8>,
     pub accepted: u64,
     pub listeners: Vec<(String, OwnedFd)>,
@@ -129,7 +129,7 @@ fn terms(config: &ProxyConfig) -> String {
 }
 
 /// Receives the handed-over sessions and sockets. None unless this program has replaced another proxy.
-pub fn inherit() -> io::Result<Option<Inherited>> {
+pub fn inherit() -> io::Result<Option<InheritedProxyState>> {
     if !std::env::var(VARIABLE).is_ok_and(|value| value == TAKE) {
         return Ok(None);
     }
@@ -145,7 +145,7 @@ pub fn inherit() -> io::Result<Option<Inherited>> {
     let clients = clients.into_iter().map(|(conn, listener, from)| {
         Ok((listener, InheritedClient { conn, from, socket: next()? }))
     });
-    Ok(Some(Inherited {
+    Ok(Some(InheritedProxyState {
         sessions,
         accepted,
         listeners,
@@ -156,7 +156,7 @@ pub fn inherit() -> io::Result<Option<Inherited>> {
 
 /// The old program's side of a handover.
 pub struct HandoverSender {
-    port: Arc<DurusPort>,
+    port: Arc<SharedClientState>,
     /// Weak references, since the listeners must close when the proxy drains.
     listeners: Vec<Weak<BoundDurusListener>>,
     /// The result of `terms` for this program. None if a listener uses TLS, whose connections cannot be handed over.
@@ -171,7 +171,7 @@ pub struct HandoverSender {
 impl HandoverSender {
     pub fn new(
         config: &ProxyConfig,
-        port: Arc<DurusPort>,
+        port: Arc<SharedClientState>,
         listeners: Vec<Weak<BoundDurusListener>>,
     ) -> Arc<HandoverSender> {
         let terms =

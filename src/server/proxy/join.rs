@@ -9,7 +9,7 @@ use toml::{Table, Value};
 
 use crate::config::{DURUS_PORT, DurusAddress, PEER_PORT, RawProxy, file, split_list};
 use crate::enrolment::address::{LOOPBACK, PROXY_PORTS, free_port, joined};
-use crate::enrolment::home::Home;
+use crate::enrolment::home::EnrolmentDirectory;
 use crate::enrolment::redeem::{has_redeemed, redeem};
 use crate::enrolment::token::role_name;
 use crate::enrolment::{EnrolmentError, refuse};
@@ -30,7 +30,7 @@ pub fn join(
         ));
     }
     let usual = PathBuf::from(format!("{}-{}.proxy", token.cluster, token.name));
-    let home = Home::new(data.unwrap_or(&usual))?;
+    let home = EnrolmentDirectory::new(data.unwrap_or(&usual))?;
     set_up(&home, Some(token), listen, None)?;
     outln!(
         "The same command starts this proxy again. To run it under systemd: packmaster service {}",
@@ -41,7 +41,7 @@ pub fn join(
 
 /// Gets the certificate if the token is new, writes the configuration, and prints where clients connect.
 pub fn set_up(
-    home: &Home,
+    home: &EnrolmentDirectory,
     token: Option<&Token>,
     listen: &[String],
     http: Option<&str>,
@@ -63,7 +63,7 @@ pub fn set_up(
 
 /// Writes the proxy's configuration, keeping any keys that the user has added.
 fn write_configuration(
-    home: &Home,
+    home: &EnrolmentDirectory,
     listen: Vec<String>,
     http: Option<&str>,
 ) -> Result<(), EnrolmentError> {

@@ -19,7 +19,9 @@ use std::process::ExitCode;
 
 pub use self::join::{join, set_up};
 pub use self::status::{LocalProxyStatus, local_proxies};
-use crate::config::{ConfigError, OneOrMore, Output, ProxyConfig, RawProxy, RawTls, split_list};
+use crate::config::{
+    ConfigError, OneOrMore, OutputFormat, ProxyConfig, RawProxy, RawTls, split_list,
+};
 use crate::enrolment::token;
 use crate::security::PemFilePaths;
 use crate::system::fail;
@@ -76,7 +78,7 @@ enum Verb {
         address: Option<String>,
         /// Format of the output
         #[arg(long, value_enum, default_value = "table")]
-        output: Output,
+        output: OutputFormat,
     },
     /// Switch this host's proxies to the installed program and the current configuration; clients stay connected
     #[command(

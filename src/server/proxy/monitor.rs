@@ -24,7 +24,7 @@ use super::dial::Dialer;
 use super::handover::HandoverSender;
 use crate::net::{ACCEPT_PAUSE, bind};
 use crate::node::admin::admin_gateway::AdminGateway;
-use crate::node::clients::connections::DurusPort;
+use crate::node::clients::connections::SharedClientState;
 use crate::outln;
 use crate::system::wall_us;
 use crate::telemetry::metrics::{Exposition, process};
@@ -39,7 +39,7 @@ const EXPLAIN_AT_ATTEMPT: u64 = 25;
 
 /// The core's status, together with facts that only the process knows.
 #[derive(Serialize, Deserialize)]
-pub struct Report {
+pub struct ProxyStatusReport {
     pub pid: u32,
     pub version: String,
     pub listeners: Vec<String>,
@@ -54,7 +54,7 @@ pub struct Report {
 pub struct ProxyStatusServer {
     gateway: AdminGateway,
     dialer: Arc<Dialer>,
-    port: Arc<DurusPort>,
+    port: Arc<SharedClientState>,
     listeners: Vec<String>,
     started_wall_us: u64,
 }
@@ -63,21 +63,21 @@ impl ProxyStatusServer {
     pub fn new(
         gateway: AdminGateway,
         dialer: Arc<Dialer>,
-        port: Arc<DurusPort>,
+        port: Arc<SharedClientState>,
         listeners: Vec<String>,
     ) -> Arc<ProxyStatusServer> {
         Arc::new(ProxyStatusServer { gateway, dialer, port, listeners, started_wall_us: wall_us() })
     }
 
     /// Fails if the core does not answer.
-    async fn report(&self) -> Result<Report, StatusCode> {
+    async fn report(&self) -> Result<ProxyStatusReport, StatusCode> {
         let reply = self.gateway.ask(Default::default()).await;
         let FullStatus { mut status, syncs } =
             serde_json::from_slice(&reply.json).map_err(|_| StatusCode::SERVICE_UNAVAILABLE)?;
         for node in &mut status.nodes {
             node.error = self.dialer.errors().get(&node.address).map(ToString::to_string);
         }
-        Ok(Report {
+        Ok(ProxyStatusReport {
             pid: std::process::id(),
             version: env!("CARGO_PKG_VERSION").into(),
             listeners: self.listeners.clone(),
@@ -172,7 +172,7 @@ async fn status(
 async fn metrics(
     State(monitor): State<Arc<ProxyStatusServer>>,
 ) -> Result<impl IntoResponse, StatusCode> {
-    let (Report { status, certificate_days_left, syncs, .. }, mut out) =
+    let (ProxyStatusReport { status, certificate_days_left, syncs, .. }, mut out) =
         (monitor.report().await?, Exposition::default());
     let usable = status.nodes.iter().filter(|node| node.state == "ready").count();
     crate::metrics! { out;

@@ -16,22 +16,22 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::dial::Dialer;
-use super::handover::{self, HandoverSender, Inherited, TrialRunParameters};
+use super::handover::{self, HandoverSender, InheritedProxyState, TrialRunParameters};
 use super::members::{self, LearnedMembers, MembersFile};
 use super::monitor::ProxyStatusServer;
 use super::signals::ReloadSafeSignals;
-use crate::config::{ConfigError, Finding, HostSystemFiles, ProxyConfig};
-use crate::enrolment::home::Home;
+use crate::config::{ConfigError, HostConfigProblem, HostSystemFiles, ProxyConfig};
+use crate::enrolment::home::EnrolmentDirectory;
 use crate::enrolment::renewal;
 use crate::net::activation::{ActivationError, SystemdListener};
 use crate::net::admission::IpAllowlistFilter;
 use crate::net::bind::BoundDurusListener;
 use crate::net::certificate::CertificateWatch;
-use crate::net::sockets::{Stop, StopSeen};
+use crate::net::sockets::{ShutdownReceiver, ShutdownSender};
 use crate::net::{ServeError, activation, bind};
 use crate::node::admin::admin_gateway::AdminGateway;
 use crate::node::admin::http_port::HttpPort;
-use crate::node::clients::connections::{CloseCause, DurusPort, ReplyBatcher};
+use crate::node::clients::connections::{CloseCause, ReplyBatcher, SharedClientState};
 use crate::node::clients::durus_listener;
 use crate::node::clients::durus_listener::ListenerAccessRules;
 use crate::node::clients::limits::{LimitHitCounters, provide_files};
@@ -43,12 +43,12 @@ use crate::node::server;
 use crate::node::server::{BUSY_POLL_US, CoreInputChannel};
 use crate::outln;
 use crate::runtime::reactor::InputSender;
-use crate::runtime::run_loop::{Clock, Machine, Outlet};
+use crate::runtime::run_loop::{ActionSink, Clock, Machine};
 use crate::runtime::systemd::Watchdog;
 use crate::runtime::{STOP_WITHIN, run_loop, systemd};
 use crate::security::{AcceptedCallerKind, PortTls, Role, SecurityError, TransportSecurity};
 use crate::system::boot_time_us;
-use crate::telemetry::observer::{Observer, PendingMeasures};
+use crate::telemetry::observer::{Observer, UnreportedProxyMetrics};
 use crate::telemetry::{self, TelemetryError};
 
 /// Why a proxy cannot start or continue.
@@ -86,7 +86,7 @@ pub enum ProxyError {
 struct ProxyDriver {
     proxy: Proxy,
     dialer: Arc<Dialer>,
-    unreported: PendingMeasures,
+    unreported: UnreportedProxyMetrics,
     has_local_reads: bool,
 }
 
@@ -123,7 +123,7 @@ pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyEr
     let signals = ReloadSafeSignals::block();
     let (passed, inherited) = (activation::passed()?, handover::inherit()?);
     let name = config.name.clone().unwrap_or_else(HostSystemFiles::name);
-    let home = config.tls.as_ref().and_then(Home::of);
+    let home = config.tls.as_ref().and_then(EnrolmentDirectory::of);
     let logging = telemetry::log::start_for(&config.log, &name, home.is_some())?;
     let (guard, cluster, watch) = guard(&config)?;
     if let Some(trial) = handover::trial() {
@@ -133,7 +133,7 @@ pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyEr
     end_on_panic(log.clone());
     let (runtime, CoreInputChannel { to_core, mut reactor }) =
         (server::runtime()?, CoreInputChannel::new()?);
-    let ((drain, draining), (stop, stopped)) = (Stop::pair(), Stop::pair());
+    let ((drain, draining), (stop, stopped)) = (ShutdownSender::pair(), ShutdownSender::pair());
     let (drain, hung_up) = (Arc::new(drain), Arc::new(Notify::new()));
     server::mind_signals(&runtime, logging.reopen.clone(), hung_up.clone(), log.clone())?;
     server::stop_on_signals(&runtime, drain.clone(), log.clone())?;
@@ -161,7 +161,7 @@ pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyEr
         proxy.remember(origin, addresses);
     }
     let dialer = Dialer::new(guard, cluster.clone(), log.clone());
-    let unreported = PendingMeasures::default();
+    let unreported = UnreportedProxyMetrics::default();
     let has_local_reads = config.max_staleness.is_some();
     let mut driven = ProxyDriver {
         proxy,
@@ -232,11 +232,13 @@ fn try_out(
 fn core(
     config: &mut ProxyConfig,
     name: String,
-    inherited: Option<&Inherited>,
+    inherited: Option<&InheritedProxyState>,
     log: &Logger,
 ) -> Result<Proxy, ProxyError> {
     info!(log, "packmaster proxy"; "version" => env!("CARGO_PKG_VERSION"), "name" => &name);
-    for Finding::Odd(text) | Finding::Wrong(text) in config.findings(&HostSystemFiles::this()) {
+    for HostConfigProblem::Odd(text) | HostConfigProblem::Wrong(text) in
+        config.findings(&HostSystemFiles::this())
+    {
         warn!(log, "{}", text);
     }
     let tls_listeners = config.listeners.iter().filter(|listener| listener.tls.is_some()).count();
@@ -307,8 +309,8 @@ struct ProxyResources {
     has_console: bool,
     cluster: String,
     to_core: InputSender,
-    draining: StopSeen,
-    stopped: StopSeen,
+    draining: ShutdownReceiver,
+    stopped: ShutdownReceiver,
     log: Logger,
 }
 
@@ -316,7 +318,7 @@ impl ProxyResources {
     async fn bind(
         &self,
         passed: Vec<SystemdListener>,
-        inherited: &mut Inherited,
+        inherited: &mut InheritedProxyState,
     ) -> Result<Vec<(Arc<BoundDurusListener>, ListenerAccessRules)>, ProxyError> {
         let ProxyResources { config, cluster, log, .. } = self;
         let mut all = Vec::new();
@@ -346,7 +348,7 @@ impl ProxyResources {
     async fn open(
         self,
         passed: Vec<SystemdListener>,
-        mut inherited: Inherited,
+        mut inherited: InheritedProxyState,
     ) -> Result<ProxyActionDispatcher, ProxyError> {
         let bound = self.bind(passed, &mut inherited).await?;
         let ProxyResources {
@@ -363,7 +365,7 @@ impl ProxyResources {
         let limits = LimitHitCounters::new(&config.limits, log.clone());
         let admission = Arc::new(IpAllowlistFilter::new(&config.allow, log.clone()));
         let gateway = AdminGateway::new(to_core.clone());
-        let port = DurusPort::new(
+        let port = SharedClientState::new(
             &config.limits.clients,
             gateway.client_names(),
             limits,
@@ -448,7 +450,7 @@ struct ProxyActionDispatcher {
     log: Logger,
 }
 
-impl Outlet<RunLoopExit> for ProxyActionDispatcher {
+impl ActionSink<RunLoopExit> for ProxyActionDispatcher {
     fn dispatch(&mut self, action: Action) -> ControlFlow<RunLoopExit> {
         match action {
             Action::ClientSend { conn, bytes } => self.clients.send(conn, bytes),

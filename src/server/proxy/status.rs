@@ -13,8 +13,8 @@ use packmaster_core::admin::shell::{printable, quoted};
 use packmaster_core::admin::wrap;
 use packmaster_core::proxy::{CacheStatus, NodeStatus};
 
-use super::monitor::{RELOAD, Report, SOCKET_PREFIX};
-use crate::config::Output;
+use super::monitor::{ProxyStatusReport, RELOAD, SOCKET_PREFIX};
+use crate::config::OutputFormat;
 use crate::errln;
 use crate::terminal::EscapingWriter;
 
@@ -24,14 +24,14 @@ const RELOADED_WITHIN: Duration = Duration::from_secs(20);
 const READY_WITHIN: Duration = Duration::from_secs(2);
 const ANSWER_BYTES_MAX: u64 = 1 << 20;
 
-pub fn run(address: Option<&str>, output: Output) -> ExitCode {
+pub fn run(address: Option<&str>, output: OutputFormat) -> ExitCode {
     let (found, errors) = find(address);
     let reports = Vec::from_iter(found.into_iter().map(|(report, _)| report));
     let text = match output {
-        Output::Json => {
+        OutputFormat::Json => {
             serde_json::to_string_pretty(&reports).expect("reports are always representable") + "\n"
         }
-        Output::Table => Vec::from_iter(reports.iter().map(text)).join("\n"),
+        OutputFormat::Table => Vec::from_iter(reports.iter().map(text)).join("\n"),
     };
     // The reader may have closed the pipe.
     let _ = EscapingWriter(io::stdout()).write_all(text.as_bytes());
@@ -51,7 +51,7 @@ pub struct LocalProxyStatus {
 
 /// The proxies of this host that answer the current user's status request.
 pub fn local_proxies() -> Vec<LocalProxyStatus> {
-    let describe = |(report, _): (Report, _)| LocalProxyStatus {
+    let describe = |(report, _): (ProxyStatusReport, _)| LocalProxyStatus {
         pid: report.pid,
         is_ready: report.status.ready,
         text: text(&report),
@@ -61,7 +61,7 @@ pub fn local_proxies() -> Vec<LocalProxyStatus> {
 
 pub fn reload(address: Option<&str>) -> ExitCode {
     let (found, mut errors) = find(address);
-    for (Report { pid, status, .. }, stream) in found {
+    for (ProxyStatusReport { pid, status, .. }, stream) in found {
         if status.draining {
             errln!("process {pid} is draining, and stays as it is");
             continue;
@@ -84,7 +84,11 @@ pub fn reload(address: Option<&str>) -> ExitCode {
     ExitCode::from(u8::from(!errors.is_empty()))
 }
 
-fn reload_one(pid: u32, was_ready: bool, mut stream: UnixStream) -> Result<Report, String> {
+fn reload_one(
+    pid: u32,
+    was_ready: bool,
+    mut stream: UnixStream,
+) -> Result<ProxyStatusReport, String> {
     let mut why = String::new();
     let asked =
         stream.set_read_timeout(Some(RELOADED_WITHIN)).and_then(|()| stream.write_all(&[RELOAD]));
@@ -100,7 +104,7 @@ fn reload_one(pid: u32, was_ready: bool, mut stream: UnixStream) -> Result<Repor
     let began = Instant::now();
     while began.elapsed() < RELOADED_WITHIN {
         std::thread::sleep(Duration::from_millis(20));
-        let is_done = |report: &Report| {
+        let is_done = |report: &ProxyStatusReport| {
             report.pid == pid
                 && (report.status.ready || !was_ready && began.elapsed() >= READY_WITHIN)
         };
@@ -126,7 +130,7 @@ fn sockets() -> impl Iterator<Item = UnixStream> {
 }
 
 /// The proxies that listen on this address or on any, and why others may be missing.
-fn find(address: Option<&str>) -> (Vec<(Report, UnixStream)>, Vec<String>) {
+fn find(address: Option<&str>) -> (Vec<(ProxyStatusReport, UnixStream)>, Vec<String>) {
     let (mut found, mut errors) = (Vec::new(), Vec::new());
     for stream in sockets() {
         match ask(&stream) {
@@ -156,7 +160,7 @@ fn find(address: Option<&str>) -> (Vec<(Report, UnixStream)>, Vec<String>) {
     (found, errors)
 }
 
-fn ask(stream: &UnixStream) -> Result<Report, String> {
+fn ask(stream: &UnixStream) -> Result<ProxyStatusReport, String> {
     let (mut json, mut lines) = (String::new(), BufReader::new(stream.take(ANSWER_BYTES_MAX)));
     match stream.set_read_timeout(Some(ANSWER_WITHIN)).and_then(|()| lines.read_line(&mut json)) {
         Ok(0) => Err("a proxy of another user runs here: use sudo".into()),
@@ -169,8 +173,9 @@ fn ask(stream: &UnixStream) -> Result<Report, String> {
     }
 }
 
-fn text(report: &Report) -> String {
-    let Report { pid, version, listeners, certificate_days_left, status, syncs } = report;
+fn text(report: &ProxyStatusReport) -> String {
+    let ProxyStatusReport { pid, version, listeners, certificate_days_left, status, syncs } =
+        report;
     let followed = status.nodes.iter().find(|node| node.followed);
     let spare = status.nodes.iter().filter(|node| !node.followed && node.state == "ready").count();
     let clients = clients(status.clients);

@@ -25,7 +25,7 @@ const EVENTS_MAX: usize = 256;
 const WAKER: Token = Token(usize::MAX);
 
 /// A socket that the core's thread reads.
-pub trait Source: Send {
+pub trait SocketInputSource: Send {
     fn fd(&self) -> BorrowedFd<'_>;
 
     /// Reads once, into `buf`. `ending` means that the other side seems to have closed; only reading to the end
@@ -44,7 +44,7 @@ pub enum ReadStatus {
     Ended,
 }
 
-/// Identifies a `Source` within its reactor.
+/// Identifies a `SocketInputSource` within its reactor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct SourceId(u64);
 
@@ -52,7 +52,7 @@ pub struct SourceId(u64);
 enum QueueEntry {
     Input(Input),
     Inputs(Vec<Input>),
-    Attach(SourceId, Box<dyn Source>),
+    Attach(SourceId, Box<dyn SocketInputSource>),
     Detach(SourceId),
     Resume(SourceId),
 }
@@ -97,7 +97,7 @@ impl InputSender {
     }
 
     /// Starts to read a source, after all inputs that were sent before.
-    pub fn attach(&self, source: Box<dyn Source>) -> AttachedSourceGuard {
+    pub fn attach(&self, source: Box<dyn SocketInputSource>) -> AttachedSourceGuard {
         let id = self.number();
         self.attach_as(id, source)
     }
@@ -107,7 +107,11 @@ impl InputSender {
         SourceId(self.sources.fetch_add(1, Ordering::Relaxed))
     }
 
-    pub fn attach_as(&self, id: SourceId, source: Box<dyn Source>) -> AttachedSourceGuard {
+    pub fn attach_as(
+        &self,
+        id: SourceId,
+        source: Box<dyn SocketInputSource>,
+    ) -> AttachedSourceGuard {
         self.send(QueueEntry::Attach(id, source));
         AttachedSourceGuard { id, to_core: self.clone() }
     }
@@ -184,7 +188,7 @@ impl IdleAverage {
 
 /// An attached source, and its readiness.
 struct Registration {
-    source: Box<dyn Source>,
+    source: Box<dyn SocketInputSource>,
     /// The source is in the queue `Reactor::ready`.
     ready: bool,
     ending: bool,
@@ -295,7 +299,7 @@ impl Reactor {
         true
     }
 
-    fn attach(&mut self, id: SourceId, source: Box<dyn Source>) {
+    fn attach(&mut self, id: SourceId, source: Box<dyn SocketInputSource>) {
         let fd = source.fd().as_raw_fd();
         let registered = self.poll.registry().register(
             &mut SourceFd(&fd),
@@ -343,9 +347,9 @@ pub fn read(fd: BorrowedFd<'_>, buf: &mut [u8]) -> io::Result<Option<usize>> {
     }
 }
 
-// The name under which 0.3.0 exported it.
+// The names under which 0.3.0 exported these.
 #[doc(hidden)]
-pub use self::AttachedSourceGuard as Attached;
+pub use self::{AttachedSourceGuard as Attached, SocketInputSource as Source};
 
 #[cfg(test)]
 mod tests {
@@ -363,7 +367,7 @@ mod tests {
 
     struct Lines(UnixStream);
 
-    impl Source for Lines {
+    impl SocketInputSource for Lines {
         fn fd(&self) -> BorrowedFd<'_> {
             self.0.as_fd()
         }

@@ -42,7 +42,7 @@ pub trait Machine {
 }
 
 /// Receives the actions.
-pub trait Outlet<E> {
+pub trait ActionSink<E> {
     fn dispatch(&mut self, action: Action) -> ControlFlow<E>;
 
     /// No more actions come for now, so everything that was held back must be sent.
@@ -50,7 +50,7 @@ pub trait Outlet<E> {
 }
 
 /// A closure is an outlet that buffers nothing.
-impl<E, F: FnMut(Action) -> ControlFlow<E>> Outlet<E> for F {
+impl<E, F: FnMut(Action) -> ControlFlow<E>> ActionSink<E> for F {
     fn dispatch(&mut self, action: Action) -> ControlFlow<E> {
         self(action)
     }
@@ -93,7 +93,7 @@ pub fn run<M: Machine, E>(
     observer: &mut Observer,
     watchdog: &mut Watchdog,
     log: &Logger,
-    outlet: &mut impl Outlet<E>,
+    outlet: &mut impl ActionSink<E>,
 ) -> Option<E> {
     packmaster_core::milestones::listen();
     let (mut inputs, mut out) = (Vec::new(), Vec::new());
@@ -198,6 +198,10 @@ fn kind(input: &Input) -> &'static str {
         Input::Stop | Input::Hold(_) => "stop",
     }
 }
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::ActionSink as Outlet;
 
 #[cfg(test)]
 mod tests {

@@ -15,7 +15,7 @@ use std::sync::Mutex;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
-use packmaster_core::admin::readiness::{Unavailable, is_ready};
+use packmaster_core::admin::readiness::{ReadinessFailure, is_ready};
 use packmaster_core::delays::CUT_OFF_MS;
 use sd_notify::NotifyState::{self, Custom, Ready, Status, Stopping, WatchdogUsec};
 use tokio::sync::oneshot;
@@ -41,7 +41,7 @@ pub(crate) async fn show_readiness(ask: impl http::RequestFn, mut ends: oneshot:
     while tokio::time::timeout(READINESS_EVERY, &mut ends).await.is_err() {
         let state = match http::for_balancers(&ask, is_ready).await {
             Ok(Ok(_)) => format!("{RUNNING_WORD}, serves clients"),
-            Ok(Err(Unavailable::Witness)) => format!("{RUNNING_WORD} as a witness"),
+            Ok(Err(ReadinessFailure::Witness)) => format!("{RUNNING_WORD} as a witness"),
             Ok(Err(why)) => format!("not ready: {why}"),
             Err(why) => format!("not ready: {why}"),
         };

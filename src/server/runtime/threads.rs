@@ -15,7 +15,9 @@ use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 
 use packmaster_core::node::io::Input;
-use packmaster_core::pack::{Job, JobError, JobOutcome, JobRateLimits, JobStepResult, Pace};
+use packmaster_core::pack::{
+    Job, JobError, JobOutcome, JobRateLimiter, JobRateLimits, JobStepResult,
+};
 use packmaster_core::storage::checked::CheckedDisk;
 use packmaster_core::storage::task::{DiskTask, DiskTaskExecutor};
 use packmaster_core::storage::{Disk, DiskError};
@@ -164,7 +166,7 @@ pub fn tables(disk: Arc<CheckedDisk>, log: Logger) -> io::Result<Worker<()>> {
 }
 
 /// The running jobs.
-pub struct Jobs {
+pub struct JobThreads {
     disk: Arc<dyn Disk>,
     to_core: InputSender,
     rates: Arc<RwLock<JobRateLimits>>,
@@ -172,10 +174,10 @@ pub struct Jobs {
     nice_policy: Arc<NiceFailureLogger>,
 }
 
-impl Jobs {
-    pub fn new(disk: Arc<dyn Disk>, to_core: InputSender, log: Logger) -> Jobs {
+impl JobThreads {
+    pub fn new(disk: Arc<dyn Disk>, to_core: InputSender, log: Logger) -> JobThreads {
         let nice_policy = Arc::new(NiceFailureLogger { log, said: AtomicBool::new(false) });
-        Jobs { disk, to_core, rates: Arc::default(), running: HashMap::new(), nice_policy }
+        JobThreads { disk, to_core, rates: Arc::default(), running: HashMap::new(), nice_policy }
     }
 
     pub fn start(&mut self, number: u64, job: Job) -> io::Result<()> {
@@ -188,7 +190,7 @@ impl Jobs {
             to_core: self.to_core.clone(),
             rates: self.rates.clone(),
             cancelled: cancelled.clone(),
-            pace: Pace::default(),
+            pace: JobRateLimiter::default(),
             began: Instant::now(),
             reported: Instant::now(),
             result: None,
@@ -255,7 +257,7 @@ struct RunningJob {
     to_core: InputSender,
     rates: Arc<RwLock<JobRateLimits>>,
     cancelled: Arc<AtomicBool>,
-    pace: Pace,
+    pace: JobRateLimiter,
     began: Instant,
     /// When the progress was last reported to the core.
     reported: Instant,
@@ -329,13 +331,17 @@ impl RunningJob {
     }
 }
 
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::JobThreads as Jobs;
+
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::AtomicUsize;
 
     use bytes::Bytes;
     use packmaster_core::node::io::{Action, PollTiming};
-    use packmaster_core::pack::Mark;
+    use packmaster_core::pack::MarkJob;
     use packmaster_core::storage::layer::FileLayer;
     use packmaster_core::storage::mem::MemDisk;
     use packmaster_core::storage::{DiskError, DiskFile};
@@ -507,8 +513,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (to_core, mut inputs) = InputSender::channel().unwrap();
         let log = Logger::root(slog::Discard, slog::o!());
-        let mut jobs = Jobs::new(Arc::new(PosixDisk::new(dir.path())), to_core, log);
-        let job = || Job::Mark(Mark::new("no such file".into(), Seq(1)));
+        let mut jobs = JobThreads::new(Arc::new(PosixDisk::new(dir.path())), to_core, log);
+        let job = || Job::Mark(MarkJob::new("no such file".into(), Seq(1)));
         jobs.start(7, job()).unwrap();
         assert_eq!(collect(&mut inputs, 1), [(7, false)]);
         jobs.cancel(7);

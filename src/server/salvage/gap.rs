@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use packmaster_core::shelf::{MapShape, TxMeta, parse_chain_record};
+use packmaster_core::shelf::{OffsetMapLayout, TxMeta, parse_chain_record};
 use packmaster_core::storage::DiskError;
 use packmaster_core::types::Oid;
 
@@ -21,7 +21,7 @@ pub struct UnverifiedRegion {
     pub range: Range<u64>,
     pub items: Vec<RecordOrJunk>,
     /// The offset map. Found only if the gap begins at the start of the file.
-    pub map: Option<MapShape>,
+    pub map: Option<OffsetMapLayout>,
     /// The number of chain records, the number of their unverified bytes, and the metadata of the last well-formed one.
     pub chain_records: u64,
     pub chain_bytes: u64,
@@ -56,7 +56,7 @@ pub struct UnchainedRecord {
 /// What a search in a gap has found: the head of a record, or of the offset map.
 enum RecordOrMapHead {
     Record(RecordHeader),
-    Map(MapShape),
+    Map(OffsetMapLayout),
 }
 
 impl UnverifiedRegion {
@@ -202,7 +202,7 @@ impl UnchainedRecord {
 }
 
 /// The offset map at `at`, if it has the shape that a pack would give it there.
-fn map_at(at: u64, head: &[u8]) -> Option<MapShape> {
-    let shape = MapShape::parse(at, head)?;
-    (MapShape::new(at, shape.slots.checked_sub(2).map(Oid)) == Some(shape)).then_some(shape)
+fn map_at(at: u64, head: &[u8]) -> Option<OffsetMapLayout> {
+    let shape = OffsetMapLayout::parse(at, head)?;
+    (OffsetMapLayout::new(at, shape.slots.checked_sub(2).map(Oid)) == Some(shape)).then_some(shape)
 }

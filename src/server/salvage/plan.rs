@@ -17,7 +17,7 @@ use packmaster_core::types::Oid;
 use roaring::RoaringTreemap;
 
 use super::record::{classes_of_references, number};
-use super::report::{AffectedObject, Loss, Report, SalvagedVersionKind, Version};
+use super::report::{AffectedObject, Loss, Report, SalvagedRecordOrigin, SalvagedVersionKind};
 use super::source::DamagedFileReader;
 use super::survey::DamageScanFindings;
 
@@ -191,13 +191,13 @@ impl SalvagedFileContent {
         })
     }
 
-    fn version(&self, offset: u64) -> Version {
+    fn version(&self, offset: u64) -> SalvagedRecordOrigin {
         let DamageScanFindings { stamps, damage, .. } = &self.survey;
         let is_in_gap =
             damage.iter().any(|gap| !gap.is_restored && (gap.from..gap.to).contains(&offset));
         let stamp =
             stamps.get(stamps.partition_point(|stamp| stamp.end <= offset)).filter(|_| !is_in_gap);
-        Version {
+        SalvagedRecordOrigin {
             offset,
             seq: stamp.map(|stamp| stamp.seq.0),
             time: stamp.and_then(|stamp| rfc3339(stamp.time_us)),

@@ -7,8 +7,8 @@ use std::ops::Range;
 
 use packmaster_core::shelf;
 use packmaster_core::shelf::{
-    CHAIN_RECORD_LEN, ChainSoFar, Kind, MapShape, OidMap, PREFIX, ParsedTx, Reader,
-    SEAL_RECORD_LEN, SealInfo, SlotValueGenerator, TxMeta,
+    CHAIN_RECORD_LEN, ChainSoFar, OffsetMapLayout, OidMap, PREFIX, ParsedTx, Reader,
+    SEAL_RECORD_LEN, SealInfo, SlotValueGenerator, TransactionKind, TxMeta,
 };
 use packmaster_core::storage::DiskError;
 use packmaster_core::types::{Chain, CommitId, Epoch, Generation, Oid, Seq};
@@ -161,7 +161,7 @@ impl<'a> TransactionVerifier<'a> {
     /// if the seal verifies all records before it. Later reads of the source then return the reconstructed bytes.
     pub fn restore_base(&mut self) -> Result<Option<u64>, DiskError> {
         let (map_start, base) = self.base_records()?;
-        let Some(shape) = MapShape::new(map_start, base.last()) else { return Ok(None) };
+        let Some(shape) = OffsetMapLayout::new(map_start, base.last()) else { return Ok(None) };
         let mut seal_at = shape.end();
         while let Some(len) = self.announced(seal_at)?
             && self.head(seal_at + 8)?.is_some_and(|head| head.oid != Oid::CHAIN && head.has_data())
@@ -194,7 +194,9 @@ impl<'a> TransactionVerifier<'a> {
         // The offset map has a slot for each oid.
         let oid_limit = self.source.len();
         while let Some(head) = self.head(at)?.filter(|head| head.oid.0 < oid_limit) {
-            if Some(at) == announced && MapShape::parse(at, self.bytes(at, HEAD_BYTES)?).is_some() {
+            if Some(at) == announced
+                && OffsetMapLayout::parse(at, self.bytes(at, HEAD_BYTES)?).is_some()
+            {
                 break;
             }
             base.insert(head.oid, at);
@@ -230,7 +232,7 @@ impl<'a> TransactionVerifier<'a> {
 fn first_seal() -> TxMeta {
     let info = SealInfo { generation: Generation(1), cut: Seq(0), previous_chain: Chain::ZERO };
     TxMeta {
-        kind: Kind::Seal(info),
+        kind: TransactionKind::Seal(info),
         epoch: Epoch(0),
         seq: Seq(0),
         time_us: 0,

@@ -51,7 +51,7 @@ pub struct AffectedObject {
     pub oid: u64,
     pub class: Option<String>,
     pub fate: SalvagedVersionKind,
-    pub last_sound: Option<Version>,
+    pub last_sound: Option<SalvagedRecordOrigin>,
     /// Some of the kept objects that refer to this object.
     pub referrers: Vec<u64>,
     /// The root reaches this object in the new file.
@@ -74,7 +74,7 @@ pub enum SalvagedVersionKind {
 
 /// A record, and the transaction that stored it. For a base record, that is the last transaction before the pack.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Version {
+pub struct SalvagedRecordOrigin {
     pub offset: u64,
     pub seq: Option<u64>,
     pub time: Option<String>,
@@ -126,9 +126,9 @@ impl Report {
             format!("{subject} is damaged:")
         };
         for Damage { from, to, is_restored } in self.damage.iter().take(PLACES_SHOWN) {
-            let harm =
+            let intact_note =
                 if *is_restored { ", where every record is intact nevertheless" } else { "" };
-            let _ = write!(text, "\n  between byte {from} and byte {to}{harm}");
+            let _ = write!(text, "\n  between byte {from} and byte {to}{intact_note}");
         }
         if self.damage.len() > PLACES_SHOWN {
             let _ = write!(text, "\n  and in {} more places", self.damage.len() - PLACES_SHOWN);
@@ -185,10 +185,12 @@ impl AffectedObject {
             (_, false) => referrers.join(" "),
         };
         let sound = || match &self.last_sound {
-            Some(Version { seq: Some(seq), time: Some(time), .. }) => {
+            Some(SalvagedRecordOrigin { seq: Some(seq), time: Some(time), .. }) => {
                 format!("its last intact version, of seq {seq} at {}", printable(time))
             }
-            Some(Version { offset, .. }) => format!("its last intact version, at byte {offset}"),
+            Some(SalvagedRecordOrigin { offset, .. }) => {
+                format!("its last intact version, at byte {offset}")
+            }
             None => String::new(),
         };
         let (newest, kept) = match self.fate {

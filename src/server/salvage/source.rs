@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use packmaster_core::shelf::{PREFIX, SEAL_RECORD_LEN};
 use packmaster_core::storage::task::{CURRENT, RECOVERING, REJOINING, generation_of};
-use packmaster_core::storage::view::{ReadOnly, View};
+use packmaster_core::storage::view::{ReadOnlyFileAdapter, ReadableFile};
 use packmaster_core::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile, synced, table_file};
 
 use crate::system::lock;
@@ -141,7 +141,7 @@ impl DamagedFileReader {
 
     /// The same bytes as a file, for the readers of `shelf`.
     pub(super) fn as_file(self: &Arc<DamagedFileReader>) -> Arc<dyn DiskFile> {
-        Arc::new(ReadOnly(DamagedFileView(self.clone())))
+        Arc::new(ReadOnlyFileAdapter(DamagedFileView(self.clone())))
     }
 
     pub(super) fn patch(&self, offset: u64, bytes: Vec<u8>) {
@@ -266,7 +266,7 @@ fn kept_whole(name: &str) -> Option<SetAsideName<'_>> {
 /// A `DamagedFileReader` as a read-only file.
 struct DamagedFileView(Arc<DamagedFileReader>);
 
-impl View for DamagedFileView {
+impl ReadableFile for DamagedFileView {
     fn name(&self) -> &str {
         &self.0.name
     }

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use packmaster_core::shelf::{
-    Kind, OffsetMap, OidMap, RecordAt, Scan, ScanItem, ScanResult, ShelfError, TxMeta,
+    OffsetMap, OidMap, Scan, ScanItem, ScanResult, ShelfError, TransactionKind, TxMeta,
+    TxRecordLocation,
 };
 use packmaster_core::storage::DiskError;
 use packmaster_core::types::{Chain, Epoch, Generation, Oid, Seq};
@@ -101,7 +102,7 @@ impl DamageScanFindings {
     ) -> Result<(DamageScanFindings, Option<ScanResult>), ShelfError> {
         let mut survey = DamageScanFindings::default();
         // Transactions of stock Durus after a seal count only if no damage follows.
-        let mut foreign: Vec<(u64, Vec<RecordAt>)> = Vec::new();
+        let mut foreign: Vec<(u64, Vec<TxRecordLocation>)> = Vec::new();
         let scanned = Scan::new(source.as_file(), None)?.finish(&mut |found| match found {
             ScanItem::Base { oid, offset } => survey.add_sound(oid, offset),
             ScanItem::Plain { offset, records, .. } if survey.stamps.is_empty() => {
@@ -161,7 +162,7 @@ impl DamageScanFindings {
     }
 
     fn add_stamp(&mut self, meta: &TxMeta, end: u64, chain: Chain) {
-        if let Kind::Seal(seal) = meta.kind {
+        if let TransactionKind::Seal(seal) = meta.kind {
             self.generation = seal.generation;
         }
         self.stamps.push(VerifiedTxPosition {
@@ -173,7 +174,7 @@ impl DamageScanFindings {
         (self.chain, self.end) = (chain, (meta.epoch, meta.seq));
     }
 
-    fn add_records(&mut self, tx: u64, records: &[RecordAt]) {
+    fn add_records(&mut self, tx: u64, records: &[TxRecordLocation]) {
         records.iter().for_each(|record| self.add_sound(record.oid, tx + record.offset));
     }
 

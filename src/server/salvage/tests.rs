@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-use packmaster_core::pack::{Build, Job, JobStepResult};
+use packmaster_core::pack::{BuildBaseJob, Job, JobStepResult};
 use packmaster_core::shelf::testing::{commit, get, plain_file, put};
 use packmaster_core::shelf::{Scan, ScanItem, Shelf, adopt, refs, testing};
 use packmaster_core::storage::checked::CheckedDisk;
@@ -131,7 +131,7 @@ impl History {
         }
         // With the above, only objects behind a listed one can be missing.
         assert!(new.contains_key(&0), "{case}: no root");
-        let mut pack = Job::Build(Build::whole("new".into(), "packed".into()));
+        let mut pack = Job::Build(BuildBaseJob::whole("new".into(), "packed".into()));
         while let JobStepResult::More { .. } = pack.step(disk).unwrap() {}
         report
     }

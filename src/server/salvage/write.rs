@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use packmaster_core::shelf;
 use packmaster_core::shelf::{
-    Kind, MapShape, OidMap, PREFIX, Reader, SealInfo, SlotValueGenerator, TxMeta,
+    OffsetMapLayout, OidMap, PREFIX, Reader, SealInfo, SlotValueGenerator, TransactionKind, TxMeta,
 };
 use packmaster_core::storage::{Disk, DiskError, DiskFile};
 use packmaster_core::types::{Chain, CommitId, Generation, Oid, Seq};
@@ -56,8 +56,8 @@ impl SalvagedFileContent {
             bytes.extend(oid.0.to_be_bytes());
             bytes.extend(record);
         }
-        let shape =
-            MapShape::new(out.end(), self.last_oid()).filter(|shape| shape.slots <= MAP_SLOTS_MAX);
+        let shape = OffsetMapLayout::new(out.end(), self.last_oid())
+            .filter(|shape| shape.slots <= MAP_SLOTS_MAX);
         let shape = shape.ok_or_else(|| DiskError::Io {
             verb: "write",
             name: out.file.name().to_owned(),
@@ -89,7 +89,7 @@ impl SalvagedFileContent {
         let unproved_bytes = self.source.len().max(self.survey.hidden_to) - proved_to;
         let cut = Seq(seq.0 + unproved_bytes / SHORTEST + 1);
         TxMeta {
-            kind: Kind::Seal(SealInfo { generation, cut, previous_chain: Chain::ZERO }),
+            kind: TransactionKind::Seal(SealInfo { generation, cut, previous_chain: Chain::ZERO }),
             epoch,
             seq: cut,
             time_us: last.map_or(0, |last| last.time_us),

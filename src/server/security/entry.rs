@@ -14,7 +14,7 @@ use rustls::{
 
 pub use super::guard::any_name;
 use super::verify::{self, ClusterNodeVerifier, TrustStore, provider, wrong_name};
-use super::{Identity, Keys};
+use super::{Identity, LoadedTlsCredentials};
 
 /// The ALPN protocol name with which a caller on the peer port chooses the enrolment endpoint.
 pub const PROTOCOL: &[u8] = b"packmaster-entry/1";
@@ -38,14 +38,14 @@ pub(super) fn server(
 }
 
 /// The client configuration for a caller with a certificate.
-pub fn certified(keys: &Keys) -> Arc<ClientConfig> {
+pub fn certified(keys: &LoadedTlsCredentials) -> Arc<ClientConfig> {
     let mut config = ClientConfig::clone(&keys.client);
     config.alpn_protocols = vec![PROTOCOL.to_vec()];
     Arc::new(config)
 }
 
 /// The client configuration for a node whose certificate the others refuse. It shows none, but still checks theirs.
-pub(crate) fn anonymous(keys: &Keys) -> Result<Arc<ClientConfig>, Error> {
+pub(crate) fn anonymous(keys: &LoadedTlsCredentials) -> Result<Arc<ClientConfig>, Error> {
     let (cluster, trust) = (keys.identity.cluster.clone(), keys.trust.clone());
     without_certificate(Arc::new(ClusterNodeVerifier { cluster, trust }))
 }

@@ -33,7 +33,7 @@ pub struct PemFilePaths {
 
 /// A loaded certificate with its key, the trusted CAs, and the TLS configurations that are built from them.
 #[derive(Clone, Debug)]
-pub struct Keys {
+pub struct LoadedTlsCredentials {
     pub identity: Identity,
     /// The earliest expiry in the certificate's chain, in seconds since 1970.
     pub expires: i64,
@@ -67,13 +67,16 @@ impl PemFilePaths {
     }
 
     /// Reads and checks the files. Fails for certificates that peers would refuse too.
-    pub fn load(&self) -> Result<Keys, SecurityError> {
+    pub fn load(&self) -> Result<LoadedTlsCredentials, SecurityError> {
         self.load_after(None)
     }
 
     /// Like `load`, while `present` is in use. If that certificate has expired or was revoked and has no replacement
     /// yet, the files are loaded nevertheless, since they determine whom to trust.
-    pub fn load_after(&self, present: Option<&Keys>) -> Result<Keys, SecurityError> {
+    pub fn load_after(
+        &self,
+        present: Option<&LoadedTlsCredentials>,
+    ) -> Result<LoadedTlsCredentials, SecurityError> {
         let chain = pem::chain(&self.cert)?;
         let key = private_key(&self.key)?;
         let in_cert = |why: String| SecurityError::Invalid { path: self.cert.clone(), why };
@@ -129,7 +132,7 @@ impl PemFilePaths {
         let Expiry { at: expires, authority: limited_by } = pem::expiry(&chain, &authorities)?;
         let serial = data_encoding::HEXLOWER.encode(parse(&chain[0])?.raw_serial());
         let certificate = chain[0].clone();
-        Ok(Keys {
+        Ok(LoadedTlsCredentials {
             identity,
             expires,
             limited_by,
@@ -145,7 +148,7 @@ impl PemFilePaths {
     }
 }
 
-impl Keys {
+impl LoadedTlsCredentials {
     /// Full days until the certificate expires; negative afterwards.
     pub fn days_left(&self) -> i64 {
         days_until(self.expires)

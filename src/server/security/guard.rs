@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector, TlsStream};
 
-use super::{Identity, KeysInUse, SecurityError, TlsRecordCodec, entry, words};
+use super::{Identity, ReloadableTlsCredentials, SecurityError, TlsRecordCodec, entry, words};
 
 /// The first byte of every TLS connection. A frame begins with 0, the highest byte of its length.
 const TLS_BEGINS_WITH: u8 = 0x16;
@@ -27,7 +27,7 @@ pub enum TransportSecurity {
     #[default]
     Plain,
     Tls {
-        keys: Arc<KeysInUse>,
+        keys: Arc<ReloadableTlsCredentials>,
         /// While a running cluster changes to TLS: connections without it are accepted, and opened to nodes that
         /// do not use it yet.
         also_plain: bool,

@@ -17,7 +17,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use tokio::time::sleep;
 
 use super::identity::{Identity, expires};
-use super::{Keys, PemFilePaths, SecurityError, words};
+use super::{LoadedTlsCredentials, PemFilePaths, SecurityError, words};
 
 /// How often an open connection is checked. This plus the time in which changed files are noticed must be less than the
 /// minute that deploy/guides/security.md promises.
@@ -25,9 +25,9 @@ pub(super) const CHECK_EVERY: Duration = Duration::from_secs(5);
 
 /// The current keys for a node's handshakes. A reload never changes whose certificate it is.
 #[derive(Debug)]
-pub struct KeysInUse {
+pub struct ReloadableTlsCredentials {
     files: PemFilePaths,
-    keys: RwLock<Arc<Keys>>,
+    keys: RwLock<Arc<LoadedTlsCredentials>>,
     /// Whether the node accepts enrolment connections. They arrive on the peer port like all others, and the caller
     /// chooses the enrolment endpoint by ALPN (`entry::PROTOCOL`).
     pub(super) has_entry: AtomicBool,
@@ -52,10 +52,10 @@ impl CertFilesStamp {
     }
 }
 
-impl KeysInUse {
-    pub fn open(files: PemFilePaths) -> Result<KeysInUse, SecurityError> {
+impl ReloadableTlsCredentials {
+    pub fn open(files: PemFilePaths) -> Result<ReloadableTlsCredentials, SecurityError> {
         let keys = RwLock::new(Arc::new(files.load()?));
-        Ok(KeysInUse { files, keys, has_entry: AtomicBool::new(false) })
+        Ok(ReloadableTlsCredentials { files, keys, has_entry: AtomicBool::new(false) })
     }
 
     /// Makes the peer port accept handshakes for the enrolment endpoint.
@@ -67,12 +67,12 @@ impl KeysInUse {
         &self.files
     }
 
-    pub fn get(&self) -> Arc<Keys> {
+    pub fn get(&self) -> Arc<LoadedTlsCredentials> {
         self.keys.read().expect("a thread panicked while it replaced the keys").clone()
     }
 
     /// Reads the files again. After an error the present keys stay in use.
-    pub fn reload(&self) -> Result<Arc<Keys>, SecurityError> {
+    pub fn reload(&self) -> Result<Arc<LoadedTlsCredentials>, SecurityError> {
         let present = self.get();
         let new = Arc::new(self.files.load_after(Some(&present))?);
         if new.identity != present.identity {
@@ -108,7 +108,7 @@ impl KeysInUse {
 }
 
 fn check(
-    keys: &Keys,
+    keys: &LoadedTlsCredentials,
     shown: &[CertificateDer<'_>],
     is_member: bool,
     now: UnixTime,

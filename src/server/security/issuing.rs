@@ -18,7 +18,7 @@ use super::files::{days_until, no_key, private_key};
 pub(crate) use super::identity::check_name;
 use super::identity::{hosts, parse};
 use super::revoke::{ISSUED, NAMES};
-use super::{Identity, Keys, PemFilePaths, Role, SecurityError, pem, words};
+use super::{Identity, LoadedTlsCredentials, PemFilePaths, Role, SecurityError, pem, words};
 
 /// How long a certificate lasts.
 const VALID_DAYS: u32 = 365;
@@ -84,7 +84,7 @@ impl CertificateFields {
     /// Checks a certificate as of its last valid second. So it may have expired, but it may not be forged or revoked.
     pub fn check_ignoring_time(
         text: &str,
-        keys: &Keys,
+        keys: &LoadedTlsCredentials,
     ) -> Result<CertificateFields, SecurityError> {
         let der = CertificateDer::from_pem_slice(text.as_bytes()).map_err(|_| not_pem())?;
         let issued = CertificateFields::of(&der)?;

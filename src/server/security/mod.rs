@@ -34,10 +34,10 @@ use std::path::{Path, PathBuf};
 
 pub use authority::{Authority, DAY, NewCertificate, certificate_of};
 pub use command::{Args, run};
-pub use files::{Keys, PemFilePaths};
+pub use files::{LoadedTlsCredentials, PemFilePaths};
 pub use guard::{HandshakeError, MaybeTlsStream, PeerCertificate, TransportSecurity};
 pub use identity::{Identity, Role};
-pub use in_use::{CertFilesStamp, KeysInUse};
+pub use in_use::{CertFilesStamp, ReloadableTlsCredentials};
 pub use permissions::Principal;
 pub use playground::{AdminCertSymlinks, published};
 pub use port::{AcceptedCallerKind, PortFiles, PortTls};
@@ -73,7 +73,10 @@ impl SecurityError {
 
 // The names under which 0.3.0 exported these.
 #[doc(hidden)]
-pub use self::{NewCertificate as Made, Principal as Shown};
+pub use self::{
+    LoadedTlsCredentials as Keys, NewCertificate as Made, Principal as Shown,
+    ReloadableTlsCredentials as KeysInUse,
+};
 
 // The names under which 0.3.0 exported these.
 #[doc(hidden)]

@@ -12,7 +12,7 @@ use std::time::Duration;
 use rustls::{ClientConnection, StreamOwned};
 
 use super::guard::any_name;
-use super::{Keys, PemFilePaths, SecurityError, published};
+use super::{LoadedTlsCredentials, PemFilePaths, SecurityError, published};
 
 /// For tools that connect to nodes.
 #[derive(Debug, clap::Args)]
@@ -45,7 +45,7 @@ impl TlsOption {
 
 /// The certificate that a tool shows to nodes.
 #[derive(Clone, Debug, Default)]
-pub struct Credentials(Option<Arc<Keys>>);
+pub struct Credentials(Option<Arc<LoadedTlsCredentials>>);
 
 impl Credentials {
     /// `directory` contains ca.pem, cert.pem and key.pem. Without a directory, connections to a playground on this
@@ -56,7 +56,7 @@ impl Credentials {
         Ok(Credentials(keys.map(Arc::new)))
     }
 
-    fn to(&self, address: &str) -> io::Result<Option<Arc<Keys>>> {
+    fn to(&self, address: &str) -> io::Result<Option<Arc<LoadedTlsCredentials>>> {
         if self.0.is_some() {
             return Ok(self.0.clone());
         }

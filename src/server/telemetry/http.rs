@@ -24,7 +24,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::monitor::Monitor;
+use super::monitor::NodeTelemetryState;
 use super::page::{self as html, StatusPageContent};
 
 /// Load balancers ask often and give up early, so a core that needs longer counts as failed.
@@ -48,7 +48,7 @@ impl<A: Fn(AdminRequest) -> F, F: Future<Output = AdminReply>> RequestFn for A {
 /// The pages. `ask` sends a request to this node's core.
 ///
 /// The caller limits how long a slow reader can delay a shutdown.
-pub fn router<A, F>(ask: A, monitor: Arc<Monitor>) -> Router
+pub fn router<A, F>(ask: A, monitor: Arc<NodeTelemetryState>) -> Router
 where
     A: Fn(AdminRequest) -> F + Clone + Send + Sync + 'static,
     F: Future<Output = AdminReply> + Send + 'static,
@@ -161,7 +161,7 @@ async fn raw_status(ask: impl RequestFn) -> Response {
     }
 }
 
-async fn metrics_page(ask: impl RequestFn, monitor: Arc<Monitor>) -> Response {
+async fn metrics_page(ask: impl RequestFn, monitor: Arc<NodeTelemetryState>) -> Response {
     match status(ask).await {
         Ok(status) => {
             let text = monitor.metrics(Some(&status));
@@ -171,7 +171,11 @@ async fn metrics_page(ask: impl RequestFn, monitor: Arc<Monitor>) -> Response {
     }
 }
 
-async fn front_page(ask: impl RequestFn, monitor: Arc<Monitor>, minutes: Option<u64>) -> Response {
+async fn front_page(
+    ask: impl RequestFn,
+    monitor: Arc<NodeTelemetryState>,
+    minutes: Option<u64>,
+) -> Response {
     let history = read(&ask, Verb::History(admin::History::default()));
     let settings = read(&ask, Verb::ConfigShow(admin::ConfigShow {}));
     match tokio::try_join!(status(&ask), history, settings) {

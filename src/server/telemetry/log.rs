@@ -49,7 +49,7 @@ pub enum TelemetryError {
 /// The log. Dropping it writes all queued records.
 pub struct Logging {
     pub log: Logger,
-    pub reopen: Reopen,
+    pub reopen: LogReopenTrigger,
     pub control: Arc<SharedLogState>,
     _writer: slog_async::AsyncGuard,
 }
@@ -98,9 +98,9 @@ impl SharedLogState {
 
 /// Opens the log file again by its name, after logrotate or a person has renamed it. Does nothing without a log file.
 #[derive(Clone, Default)]
-pub struct Reopen(Arc<AtomicBool>);
+pub struct LogReopenTrigger(Arc<AtomicBool>);
 
-impl Reopen {
+impl LogReopenTrigger {
     /// The next record goes to the new file.
     pub fn ask(&self) {
         self.0.store(true, Ordering::Relaxed);
@@ -111,7 +111,7 @@ impl Reopen {
 struct LogFile {
     path: PathBuf,
     file: File,
-    reopen: Reopen,
+    reopen: LogReopenTrigger,
 }
 
 fn open_file(path: &Path) -> io::Result<File> {
@@ -153,7 +153,7 @@ pub(crate) fn start_for(
     let is_default =
         config.file.is_none() && config.format == LogFormat::Text && config.level == Level::Info;
     let is_brief = has_console && is_default && io::stderr().is_terminal();
-    let reopen = Reopen::default();
+    let reopen = LogReopenTrigger::default();
     let control = SharedLogState::new(node, config.level);
     let (log, writer) = open(config, is_brief, &reopen, &control)?;
     // After a reset, a library that logs while the process ends would panic.
@@ -165,7 +165,7 @@ pub(crate) fn start_for(
 fn open(
     config: &Log,
     is_brief: bool,
-    reopen: &Reopen,
+    reopen: &LogReopenTrigger,
     control: &Arc<SharedLogState>,
 ) -> Result<(Logger, slog_async::AsyncGuard), TelemetryError> {
     let plain = config.file.is_some();
@@ -281,9 +281,9 @@ impl Drain for Writer {
     }
 }
 
-// The name under which 0.3.0 exported it.
+// The names under which 0.3.0 exported these.
 #[doc(hidden)]
-pub use self::LogThrottle as Seldom;
+pub use self::{LogReopenTrigger as Reopen, LogThrottle as Seldom};
 
 // The name under which 0.3.0 exported it.
 #[doc(hidden)]
@@ -295,7 +295,7 @@ mod tests {
 
     fn open(
         config: &Log,
-        reopen: &Reopen,
+        reopen: &LogReopenTrigger,
     ) -> Result<(Logger, slog_async::AsyncGuard), TelemetryError> {
         super::open(config, false, reopen, &SharedLogState::new("n7", config.level))
     }
@@ -310,7 +310,8 @@ mod tests {
             otlp: None,
         };
         let control = SharedLogState::new("n1", config.level);
-        let (log, guard) = super::open(&config, false, &Reopen::default(), &control).unwrap();
+        let (log, guard) =
+            super::open(&config, false, &LogReopenTrigger::default(), &control).unwrap();
         let mut sent = 0;
         while control.suppressed() < 50 {
             slog::warn!(log, "flood");
@@ -329,7 +330,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
         let config = Log { level, format, file: Some(path.clone()), otlp: None };
-        let (log, guard) = open(&config, &Reopen::default()).unwrap();
+        let (log, guard) = open(&config, &LogReopenTrigger::default()).unwrap();
         slog::info!(log, "node starts"; "node" => "n1");
         slog::debug!(log, "a detail");
         drop(log);
@@ -363,7 +364,7 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             let (path, old) = (dir.path().join("log"), dir.path().join("log.1"));
             let config = Log { level: Level::Info, format, file: Some(path.clone()), otlp: None };
-            let reopen = Reopen::default();
+            let reopen = LogReopenTrigger::default();
             let (log, guard) = open(&config, &reopen).unwrap();
             slog::info!(log, "first");
             while !std::fs::read_to_string(&path).unwrap().contains("first") {
@@ -383,7 +384,7 @@ mod tests {
     fn a_log_file_that_cannot_be_opened_is_named() {
         let file = Some("/no/such/place".into());
         let config = Log { level: Level::Info, format: LogFormat::Text, file, otlp: None };
-        let error = open(&config, &Reopen::default()).err().unwrap();
+        let error = open(&config, &LogReopenTrigger::default()).err().unwrap();
         assert!(error.to_string().contains("/no/such/place"), "{error}");
     }
 }

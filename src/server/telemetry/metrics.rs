@@ -1,7 +1,7 @@
 //! The page /metrics. `deploy/guides/reference.md` lists every name, and a test compares it with this code.
 //!
-//! [`Measures`] count events as they happen. Everything else is known anyway, and goes into an [`Exposition`] at each
-//! scrape.
+//! [`EventMetrics`] count events as they happen. Everything else is known anyway, and goes into an [`Exposition`] at
+//! each scrape.
 
 mod measures;
 pub mod process;
@@ -10,7 +10,7 @@ pub(super) mod status;
 use std::borrow::Cow;
 use std::fmt;
 
-pub use measures::Measures;
+pub use measures::EventMetrics;
 pub(super) use measures::{BOUNDS, measure_syncs, reason_name};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, prometheus_text};
@@ -52,17 +52,17 @@ impl Number for bool {
 }
 
 /// The value of a metric, if it has one at present.
-pub trait Reading {
+pub trait OptionalMetricValue {
     fn present(self) -> Option<f64>;
 }
 
-impl<T: Number> Reading for T {
+impl<T: Number> OptionalMetricValue for T {
     fn present(self) -> Option<f64> {
         Some(self.float())
     }
 }
 
-impl<T: Number> Reading for Option<T> {
+impl<T: Number> OptionalMetricValue for Option<T> {
     fn present(self) -> Option<f64> {
         self.map(T::float)
     }
@@ -75,7 +75,7 @@ impl<T: Number> Reading for Option<T> {
 macro_rules! metrics {
     ($out:ident;) => {};
     ($out:ident; $name:literal, $help:literal => $value:expr; $($rest:tt)*) => {
-        if let Some(value) = $crate::telemetry::metrics::Reading::present($value) {
+        if let Some(value) = $crate::telemetry::metrics::OptionalMetricValue::present($value) {
             $out.single($name, $help, value);
         }
         $crate::metrics!($out; $($rest)*);
@@ -84,7 +84,7 @@ macro_rules! metrics {
         => {$($label:literal: $text:expr),*} $value:expr; $($rest:tt)*) => {
         $out.family(concat!("packmaster_", $name), $help);
         for $item in $items {
-            if let Some(value) = $crate::telemetry::metrics::Reading::present($value) {
+            if let Some(value) = $crate::telemetry::metrics::OptionalMetricValue::present($value) {
                 $out.sample(&[$(($label, $text)),*], value);
             }
         }
@@ -134,7 +134,7 @@ impl Exposition {
     }
 
     /// Prometheus text exposition format 0.0.4.
-    pub fn text<'a>(self, measures: impl Into<Option<&'a Measures>>) -> String {
+    pub fn text<'a>(self, measures: impl Into<Option<&'a EventMetrics>>) -> String {
         let (mut registry, mut text) = (Registry::default(), String::new());
         registry.register_collector(Box::new(self));
         if let Some(measures) = measures.into() {
@@ -169,6 +169,10 @@ impl Collector for Exposition {
         Ok(())
     }
 }
+
+// The names under which 0.3.0 exported these.
+#[doc(hidden)]
+pub use self::{EventMetrics as Measures, OptionalMetricValue as Reading};
 
 #[cfg(test)]
 mod tests;

@@ -19,7 +19,7 @@ pub(crate) mod retry_after;
 pub(crate) mod testing;
 mod timeline;
 
-pub use log::{Logging, Reopen, TelemetryError, start};
+pub use log::{LogReopenTrigger, Logging, TelemetryError, start};
 use packmaster_core::admin::model::Status;
 
 use crate::system::{lock, wall_us};
@@ -29,3 +29,7 @@ use crate::system::{lock, wall_us};
 pub fn parse_status(json: &[u8]) -> serde_json::Result<Status> {
     serde_json::from_slice(json)
 }
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::LogReopenTrigger as Reopen;

@@ -10,7 +10,7 @@ use slog::{Logger, info};
 use tokio::sync::oneshot;
 
 use super::log::{Logging, SharedLogState, TelemetryError};
-use super::metrics::{self, Exposition, Measures};
+use super::metrics::{self, EventMetrics, Exposition};
 use super::observer::{Observer, TelemetrySinks};
 use super::otlp::Exporter;
 use super::timeline::{SAMPLE_EVERY, Timeline};
@@ -21,24 +21,24 @@ use crate::config::Config;
 type ExtraMetrics = Box<dyn Fn(&mut Exposition) + Send + Sync>;
 
 /// Holds a node's metrics, timeline and log state, for the HTTP pages and `ctl`.
-pub struct Monitor {
-    pub(super) measures: Arc<Measures>,
+pub struct NodeTelemetryState {
+    pub(super) measures: Arc<EventMetrics>,
     pub(super) timeline: Mutex<Timeline>,
     control: Arc<SharedLogState>,
     log: Logger,
     more: ExtraMetrics,
 }
 
-impl Monitor {
+impl NodeTelemetryState {
     /// Creates the monitor, and the observer that feeds it from the core's thread. Needs a Tokio runtime.
     pub fn start(
         config: &Config,
         logging: &Logging,
         more: ExtraMetrics,
-    ) -> Result<(Arc<Monitor>, Observer), TelemetryError> {
+    ) -> Result<(Arc<NodeTelemetryState>, Observer), TelemetryError> {
         let (control, log, node) =
             (logging.control.clone(), logging.log.clone(), &config.me().name);
-        let monitor = Monitor::new(control.clone(), log.clone(), more);
+        let monitor = NodeTelemetryState::new(control.clone(), log.clone(), more);
         metrics::measure_syncs();
         let measures = monitor.measures.clone();
         let export = |otlp| {
@@ -58,8 +58,8 @@ impl Monitor {
         control: Arc<SharedLogState>,
         log: Logger,
         more: ExtraMetrics,
-    ) -> Arc<Monitor> {
-        Arc::new(Monitor {
+    ) -> Arc<NodeTelemetryState> {
+        Arc::new(NodeTelemetryState {
             measures: Arc::default(),
             timeline: Mutex::default(),
             control,
@@ -118,3 +118,7 @@ impl Monitor {
         out.text(&*self.measures)
     }
 }
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::NodeTelemetryState as Monitor;

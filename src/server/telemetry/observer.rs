@@ -16,11 +16,11 @@ use packmaster_core::milestones;
 use packmaster_core::milestones::{DurusCommandKind, Milestone};
 use packmaster_core::types::Now;
 use prometheus_client::metrics::histogram::Histogram;
-pub use proxied::PendingMeasures;
+pub use proxied::UnreportedProxyMetrics;
 use slog::{Level, Logger};
 
 use super::log::SharedLogState;
-use super::metrics::Measures;
+use super::metrics::EventMetrics;
 use super::otlp::Exporter;
 
 /// Turns the core's steps and milestones into metrics, log lines and spans.
@@ -31,12 +31,12 @@ pub struct Observer {
     commits: CommitTracer,
     decisions: DecisionLogger,
     /// On a proxy, the milestones go here instead.
-    unreported: Option<PendingMeasures>,
+    unreported: Option<UnreportedProxyMetrics>,
 }
 
 /// Where observations go.
 pub(super) struct TelemetrySinks {
-    pub measures: Arc<Measures>,
+    pub measures: Arc<EventMetrics>,
     pub log: Logger,
     pub control: Arc<SharedLogState>,
     pub traces: Option<Exporter>,
@@ -63,7 +63,7 @@ impl Observer {
         }
     }
 
-    pub fn of_proxy(unreported: PendingMeasures) -> Observer {
+    pub fn of_proxy(unreported: UnreportedProxyMetrics) -> Observer {
         Observer { unreported: Some(unreported), ..Observer::default() }
     }
 
@@ -122,7 +122,7 @@ fn seconds(from: Now, to: Now) -> f64 {
 
 // The name under which 0.3.0 exported it.
 #[doc(hidden)]
-pub use self::PendingMeasures as Unreported;
+pub use self::UnreportedProxyMetrics as Unreported;
 
 #[cfg(test)]
 mod tests {

@@ -12,7 +12,7 @@ use slog::{Drain, Logger};
 
 use super::log::SharedLogState;
 use super::metrics::{Exposition, process};
-use super::monitor::Monitor;
+use super::monitor::NodeTelemetryState;
 
 pub fn answer(request: &AdminRequest, view: &ClusterView) -> AdminReply {
     match request.verb {
@@ -22,12 +22,12 @@ pub fn answer(request: &AdminRequest, view: &ClusterView) -> AdminReply {
     }
 }
 
-pub fn monitor() -> Arc<Monitor> {
+pub fn monitor() -> Arc<NodeTelemetryState> {
     let more = |out: &mut Exposition| {
         process::limits(&[("clients_max", 4096.0, 3)], out);
         process::denied(&[("peer", 0)], out);
     };
-    Monitor::new(
+    NodeTelemetryState::new(
         SharedLogState::new("n2", slog::Level::Info),
         Lines::default().logger(),
         Box::new(more),

@@ -43,17 +43,17 @@ mod rules;
 mod state;
 mod steps;
 
-pub use rules::{Point, Rule, Scope};
-pub use state::{Broken, Disk, EPOCHS_MAX, NODES_MAX, Node, Step, World};
+pub use rules::{CoveragePoint, Rule, Scope};
+pub use state::{Disk, EPOCHS_MAX, NODES_MAX, Node, Step, ViolatedProperty, World};
 use stateright::{Model, Property};
 pub use steps::{read_quorum, write_quorum};
 
 use super::election::Name;
 use super::log::Log;
-use super::{Checked, Protocol};
+use super::{ProtocolModel, TraceableModel};
 use crate::bit;
 
-pub type DataVoters = Protocol<Scope, Rule, Point>;
+pub type DataVoters = ProtocolModel<Scope, Rule, CoveragePoint>;
 
 impl DataVoters {
     // ---- which steps are possible ----
@@ -85,7 +85,7 @@ impl DataVoters {
                 continue;
             }
             if self.floor(w, reports).is_none() {
-                self.saw(Point::FloorMissing);
+                self.saw(CoveragePoint::FloorMissing);
                 continue;
             }
             for voters in 1..bit(self.scope.nodes as u8) {
@@ -228,13 +228,13 @@ impl Model for DataVoters {
     fn properties(&self) -> Vec<Property<DataVoters>> {
         vec![
             Property::always("LeaderCompleteness", |_, w: &World| {
-                held(w, Broken::LeaderCompleteness)
+                held(w, ViolatedProperty::LeaderCompleteness)
             }),
             Property::always("CommittedNeverTruncated", |_, w: &World| {
-                held(w, Broken::CommittedNeverTruncated)
+                held(w, ViolatedProperty::CommittedNeverTruncated)
             }),
             Property::always("NothingBeforeOpened", |_, w: &World| {
-                held(w, Broken::NothingBeforeOpened)
+                held(w, ViolatedProperty::NothingBeforeOpened)
             }),
             Property::always("AckedIsDurable", |model: &DataVoters, w| model.acked_is_durable(w)),
             Property::always("QuorumsOverlap", |model: &DataVoters, w| model.quorums_overlap(w)),
@@ -247,7 +247,7 @@ impl Model for DataVoters {
     }
 }
 
-fn held(w: &World, what: Broken) -> bool {
+fn held(w: &World, what: ViolatedProperty) -> bool {
     w.broken & what as u8 == 0
 }
 
@@ -298,7 +298,7 @@ impl DataVoters {
     }
 }
 
-impl Checked for DataVoters {
+impl TraceableModel for DataVoters {
     fn trace(&self, world: &World, step: Option<&Step>) -> String {
         let step = step.map_or(String::new(), |step| world.describe(step));
         format!("{step:<45} in {world:?}")

@@ -82,7 +82,7 @@ impl Scope {
 
 /// Situations that the search must reach at least once. Otherwise it proves nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Point {
+pub enum CoveragePoint {
     /// A voter set that shares no member with the previous set has opened.
     AllReplaced,
     /// An election followed a change of voters that had not opened.
@@ -105,8 +105,8 @@ pub enum Point {
     GivenUp,
 }
 
-impl From<Point> for u32 {
-    fn from(point: Point) -> u32 {
+impl From<CoveragePoint> for u32 {
+    fn from(point: CoveragePoint) -> u32 {
         point as u32
     }
 }

@@ -69,14 +69,14 @@ pub struct World {
     pub losses: u8,
     /// Everything that was ever acknowledged: what the properties are about. No node sees it.
     pub committed: Log,
-    /// Properties that a step broke, a bit each (`Broken`).
+    /// Properties that a step broke, a bit each (`ViolatedProperty`).
     pub broken: u8,
 }
 
 /// Properties whose violation shows only in a step, not in a state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
-pub enum Broken {
+pub enum ViolatedProperty {
     LeaderCompleteness = 1,
     CommittedNeverTruncated = 2,
     NothingBeforeOpened = 4,

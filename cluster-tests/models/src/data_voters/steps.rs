@@ -1,8 +1,8 @@
 //! What each step does.
 
 use super::super::log::Log;
-use super::state::{Broken, Disk, Step, World};
-use super::{DataVoters, Point, Rule};
+use super::state::{Disk, Step, ViolatedProperty, World};
+use super::{CoveragePoint, DataVoters, Rule};
 use crate::bit;
 
 /// How many of `size` voters must acknowledge a commit.
@@ -46,7 +46,7 @@ impl DataVoters {
         self.commit(w);
     }
 
-    fn broke(&self, w: &mut World, what: Broken) {
+    fn broke(&self, w: &mut World, what: ViolatedProperty) {
         w.broken |= what as u8;
     }
 
@@ -125,7 +125,7 @@ impl DataVoters {
             w.changes += 1;
         }
         if !w.committed.begins(floor) {
-            self.broke(w, Broken::LeaderCompleteness);
+            self.broke(w, ViolatedProperty::LeaderCompleteness);
         }
         let elected = &mut w.nodes[usize::from(winner)];
         (elected.disk, elected.log) = (Disk::Whole, floor);
@@ -140,13 +140,13 @@ impl DataVoters {
     fn see_election(&self, w: &World, reports: u8, settled: u8) {
         let is_damaged = |node: u8| matches!(w.nodes[usize::from(node)].disk, Disk::Damaged { .. });
         if reports.count_ones() < read_quorum(settled.count_ones()) {
-            self.saw(Point::ElectedAlone);
+            self.saw(CoveragePoint::ElectedAlone);
         }
         if reports & self.mask(is_damaged) != 0 {
-            self.saw(Point::BoundCounted);
+            self.saw(CoveragePoint::BoundCounted);
         }
         if w.settled != w.epoch {
-            self.saw(Point::UnopenedIgnored);
+            self.saw(CoveragePoint::UnopenedIgnored);
         }
     }
 
@@ -156,17 +156,17 @@ impl DataVoters {
         w.opened |= bit(w.settled);
         let now = self.voters(w, w.settled);
         if before & now == 0 {
-            self.saw(Point::AllReplaced);
+            self.saw(CoveragePoint::AllReplaced);
         }
         let retired = self.mask(|node| w.nodes[usize::from(node)].disk == Disk::Retired);
         if before & retired != 0 && now & retired == 0 && now.count_ones() == before.count_ones() {
-            self.saw(Point::RetiredReplaced);
+            self.saw(CoveragePoint::RetiredReplaced);
         }
         if before.count_ones() == 2 && now.count_ones() == 1 {
-            self.saw(Point::Shrunk);
+            self.saw(CoveragePoint::Shrunk);
         }
         if before.count_ones() == 1 && now.count_ones() > 1 {
-            self.saw(Point::Grown);
+            self.saw(CoveragePoint::Grown);
         }
     }
 
@@ -200,7 +200,7 @@ impl DataVoters {
                 return;
             }
             slave.disk = Disk::Whole;
-            self.saw(Point::Recovered);
+            self.saw(CoveragePoint::Recovered);
         }
         let acked = &mut slave.acks[usize::from(epoch)];
         *acked = slave.log.len().max(*acked);
@@ -235,7 +235,7 @@ impl DataVoters {
         let survivor = &mut w.nodes[usize::from(node)];
         survivor.votes |= bit(w.epoch);
         if !w.committed.begins(survivor.log) {
-            self.saw(Point::GivenUp);
+            self.saw(CoveragePoint::GivenUp);
         }
         w.committed = w.committed.prefix(w.committed.common(survivor.log));
     }
@@ -293,7 +293,7 @@ impl DataVoters {
             let is_open = w.opened & bit(member.master) != 0;
             if is_open || !self.on(Rule::NothingBeforeOpened) {
                 if !is_open {
-                    self.broke(w, Broken::NothingBeforeOpened);
+                    self.broke(w, ViolatedProperty::NothingBeforeOpened);
                 }
                 self.commit_upto(w, member.master, member.log.prefix(upto));
             }
@@ -302,13 +302,13 @@ impl DataVoters {
 
     fn commit_upto(&self, w: &mut World, epoch: u8, log: Log) {
         if !log.begins(w.committed) && !w.committed.begins(log) {
-            self.broke(w, Broken::CommittedNeverTruncated);
+            self.broke(w, ViolatedProperty::CommittedNeverTruncated);
         }
         if log.len() > w.committed.len() {
             w.committed = log;
             let later = &w.sent[usize::from(epoch) + 1..];
             if later.iter().any(|sent| !sent.is_empty() && !log.begins(*sent)) {
-                self.broke(w, Broken::LeaderCompleteness);
+                self.broke(w, ViolatedProperty::LeaderCompleteness);
             }
         }
     }

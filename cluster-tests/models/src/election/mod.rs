@@ -51,14 +51,14 @@ mod rules;
 mod state;
 mod steps;
 
-pub use rules::{Point, Rule, Scope};
-pub use state::{Broken, EPOCHS_MAX, Lost, NODES_MAX, Name, Node, Step, World};
+pub use rules::{CoveragePoint, Rule, Scope};
+pub use state::{DiskLossExtent, EPOCHS_MAX, NODES_MAX, Name, Node, Step, ViolatedProperty, World};
 use stateright::{Model, Property};
 
-use super::{Checked, Protocol};
+use super::{ProtocolModel, TraceableModel};
 use crate::bit;
 
-pub type Election = Protocol<Scope, Rule, Point>;
+pub type Election = ProtocolModel<Scope, Rule, CoveragePoint>;
 
 impl Election {
     /// Whether old messages may be forgotten: only if all the rules that make them harmless are on.
@@ -162,7 +162,7 @@ impl Election {
                 let bound = counted.reduce(greatest).map(claim).expect("not empty");
                 let floor = claim(holder);
                 if self.greater(bound, floor) && self.on(Rule::FloorHeld) {
-                    self.saw(Point::FloorMissing);
+                    self.saw(CoveragePoint::FloorMissing);
                     continue;
                 }
                 for winner in members.filter(|node| is(new, *node)) {
@@ -251,7 +251,7 @@ impl Election {
 
     fn of_a_slave(&self, w: &World, node: u8, out: &mut Vec<Step>) {
         let slave = &w.nodes[usize::from(node)];
-        if slave.lost == Lost::Disk && self.on(Rule::WipedNotAcked) {
+        if slave.lost == DiskLossExtent::Disk && self.on(Rule::WipedNotAcked) {
             return; // it may take what it likes: nobody hears of it
         }
         let lowest = if self.on(Rule::PromiseStopsAppends) { slave.promise.max(1) } else { 1 };
@@ -282,7 +282,7 @@ impl Election {
 
     fn of_a_disk(&self, w: &World, node: u8, out: &mut Vec<Step>) {
         let member = &w.nodes[usize::from(node)];
-        if member.lost == Lost::Tail {
+        if member.lost == DiskLossExtent::Tail {
             let sent = &w.sent[usize::from(member.promise)];
             let durable = member.log.prefix(member.durable);
             let has_bound = member.bound != 0 && durable.has(member.bound - 1);
@@ -300,14 +300,14 @@ impl Election {
             }
         }
         if w.losses < self.scope.damages {
-            if member.lost == Lost::Nothing {
+            if member.lost == DiskLossExtent::Nothing {
                 out.extend((0..member.durable).map(|upto| Step::Damage {
                     node,
                     upto,
                     bound: false,
                 }));
             }
-            if self.scope.bounds && member.lost != Lost::Disk {
+            if self.scope.bounds && member.lost != DiskLossExtent::Disk {
                 out.extend((0..member.durable).map(|upto| Step::Damage {
                     node,
                     upto,
@@ -316,7 +316,10 @@ impl Election {
                 out.push(Step::LoseFile(node));
             }
         }
-        if w.losses < self.scope.roll_backs && member.lost == Lost::Nothing && member.promise > 0 {
+        if w.losses < self.scope.roll_backs
+            && member.lost == DiskLossExtent::Nothing
+            && member.promise > 0
+        {
             let image = |upto| Step::RollBack { node, upto };
             out.extend(
                 (0..=member.durable)
@@ -324,7 +327,10 @@ impl Election {
                     .map(image),
             );
         }
-        if w.losses < self.scope.wipes && member.lost == Lost::Nothing && member.promise > 0 {
+        if w.losses < self.scope.wipes
+            && member.lost == DiskLossExtent::Nothing
+            && member.promise > 0
+        {
             out.push(Step::Wipe(node));
         }
     }
@@ -368,7 +374,7 @@ impl Model for Election {
     }
 }
 
-impl Checked for Election {
+impl TraceableModel for Election {
     fn trace(&self, world: &World, step: Option<&Step>) -> String {
         let step = step.map_or(String::new(), |step| {
             format!("{:?}", step.map(|place| world.nodes[usize::from(place)].name.0))

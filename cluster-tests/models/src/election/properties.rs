@@ -4,15 +4,17 @@ use stateright::Property;
 
 use super::super::log::Log;
 use super::Election;
-use super::state::{Broken, Lost, Node, World};
+use super::state::{DiskLossExtent, Node, ViolatedProperty, World};
 use crate::bit;
 
 pub(super) fn all() -> Vec<Property<Election>> {
     vec![
         Property::always("AckedIsDurable", |model: &Election, w: &World| model.acked_is_durable(w)),
-        Property::always("LeaderCompleteness", |_, w: &World| held(w, Broken::LeaderCompleteness)),
+        Property::always("LeaderCompleteness", |_, w: &World| {
+            held(w, ViolatedProperty::LeaderCompleteness)
+        }),
         Property::always("CommittedNeverTruncated", |_, w: &World| {
-            held(w, Broken::CommittedNeverTruncated)
+            held(w, ViolatedProperty::CommittedNeverTruncated)
         }),
         Property::always("QuorumsOverlap", |model: &Election, w: &World| model.quorums_overlap(w)),
         Property::always("ChainMatch", |model: &Election, w: &World| model.chains_match(w)),
@@ -21,14 +23,16 @@ pub(super) fn all() -> Vec<Property<Election>> {
             w.nodes.iter().all(|node| model.epochs_grow_along(node.log))
         }),
         Property::always("PromiseMonotone", |model: &Election, w: &World| model.promises_stand(w)),
-        Property::always("NoAckBelowPromise", |_, w: &World| held(w, Broken::NoAckBelowPromise)),
+        Property::always("NoAckBelowPromise", |_, w: &World| {
+            held(w, ViolatedProperty::NoAckBelowPromise)
+        }),
         Property::always("CommitNeedsOwnEpoch", |_, w: &World| {
-            held(w, Broken::CommitNeedsOwnEpoch)
+            held(w, ViolatedProperty::CommitNeedsOwnEpoch)
         }),
         Property::always("ReadIsCommittedPrefix", |_, w: &World| {
-            held(w, Broken::ReadIsCommittedPrefix)
+            held(w, ViolatedProperty::ReadIsCommittedPrefix)
         }),
-        Property::always("FloorHeld", |_, w: &World| held(w, Broken::FloorHeld)),
+        Property::always("FloorHeld", |_, w: &World| held(w, ViolatedProperty::FloorHeld)),
         Property::always("BoundHonest", |model: &Election, w: &World| model.bounds_are_honest(w)),
         Property::always("AmnesiacSilent", |model: &Election, w: &World| {
             model.amnesiac_is_silent(w)
@@ -67,7 +71,8 @@ impl Election {
         let epoch = w.committed.last_epoch();
         let voters = w.nodes[..self.scope.nodes].iter().filter(|node| node.votes & bit(epoch) != 0);
         let size = voters.clone().count();
-        let have = voters.filter(|node| node.lost != Lost::Nothing || self.has_committed(w, node));
+        let have = voters
+            .filter(|node| node.lost != DiskLossExtent::Nothing || self.has_committed(w, node));
         w.committed.is_empty() || have.count() > size / 2
     }
 
@@ -76,7 +81,8 @@ impl Election {
         let voters =
             w.nodes[..self.scope.nodes].iter().filter(|node| node.votes & bit(w.last) != 0);
         let size = voters.clone().count();
-        let lack = voters.filter(|node| node.lost == Lost::Nothing && !self.has_committed(w, node));
+        let lack = voters
+            .filter(|node| node.lost == DiskLossExtent::Nothing && !self.has_committed(w, node));
         lack.count() <= size / 2
     }
 
@@ -103,15 +109,16 @@ impl Election {
 
     /// A node that reported a position has promised the fenced epoch, and still holds that promise.
     fn promises_stand(&self, w: &World) -> bool {
-        w.nodes[..self.scope.nodes]
-            .iter()
-            .all(|node| node.report == 0 || node.promise >= w.epoch || node.lost == Lost::Disk)
+        w.nodes[..self.scope.nodes].iter().all(|node| {
+            node.report == 0 || node.promise >= w.epoch || node.lost == DiskLossExtent::Disk
+        })
     }
 
     /// No damaged node has acknowledged more than its bound, which is the former end of its file.
     fn bounds_are_honest(&self, w: &World) -> bool {
         let nodes = &w.nodes[..self.scope.nodes];
-        let bounded = nodes.iter().filter(|node| node.lost == Lost::Tail && node.bound != 0);
+        let bounded =
+            nodes.iter().filter(|node| node.lost == DiskLossExtent::Tail && node.bound != 0);
         bounded.into_iter().all(|node| {
             let told = node.acks.iter().zip(&w.sent);
             told.into_iter().all(|(upto, sent)| sent.log.prefix(*upto).order() < node.bound)
@@ -121,10 +128,10 @@ impl Election {
     /// No node that has lost data is master. Counting such a node would show up as lost data in other properties.
     fn amnesiac_is_silent(&self, w: &World) -> bool {
         let nodes = &w.nodes[..self.scope.nodes];
-        nodes.iter().all(|node| node.lost == Lost::Nothing || node.master == 0)
+        nodes.iter().all(|node| node.lost == DiskLossExtent::Nothing || node.master == 0)
     }
 }
 
-fn held(w: &World, what: Broken) -> bool {
+fn held(w: &World, what: ViolatedProperty) -> bool {
     w.broken & what as u8 == 0
 }

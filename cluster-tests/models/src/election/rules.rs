@@ -120,7 +120,7 @@ impl Scope {
 
 /// Situations that the search must reach at least once. Otherwise it proves nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Point {
+pub enum CoveragePoint {
     MasterFenced,
     ElectedBelowFloor,
     FloorFetched,
@@ -136,8 +136,8 @@ pub enum Point {
     VotersChanged,
 }
 
-impl From<Point> for u32 {
-    fn from(point: Point) -> u32 {
+impl From<CoveragePoint> for u32 {
+    fn from(point: CoveragePoint) -> u32 {
         point as u32
     }
 }

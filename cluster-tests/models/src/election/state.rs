@@ -42,7 +42,7 @@ impl fmt::Debug for Name {
 
 /// What a node has lost of its disk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
-pub enum Lost {
+pub enum DiskLossExtent {
     #[default]
     Nothing,
     /// A damaged tail was found at startup and truncated. The node is recovering.
@@ -76,7 +76,7 @@ pub struct Node {
     pub report_lives: bool,
     /// The epoch that this process was elected for, while it lives and nobody was elected after it; 0: none.
     pub lives: u8,
-    pub lost: Lost,
+    pub lost: DiskLossExtent,
     /// Length of the file before its tail was lost. Kept only while the node's promise is unchanged.
     pub lost_len: u8,
     /// The end of the file before its tail was lost, plus one; 0 if unknown.
@@ -91,7 +91,7 @@ pub struct Node {
 /// What the master of one epoch has sent: any part of it may arrive at any node at any time, any number of times, or
 /// never. Its log only grows, so this is the whole set of its appends.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub struct Sent {
+pub struct SentAppends {
     pub log: Log,
     /// Newest commit position announced.
     pub commit: u8,
@@ -103,7 +103,7 @@ pub struct Sent {
 pub struct World {
     /// Sorted; only the first `Scope::nodes` are used.
     pub nodes: [Node; NODES_MAX],
-    pub sent: [Sent; EPOCHS_MAX + 1],
+    pub sent: [SentAppends; EPOCHS_MAX + 1],
     /// The newest fenced epoch. `last` is the newest elected epoch, which differs only during an election, and `opened`
     /// says whether its master is known to serve. Nothing else of the Raft log matters here.
     pub epoch: u8,
@@ -115,14 +115,14 @@ pub struct World {
     pub changes: u8,
     /// Everything that was ever committed: what the properties are about. No node sees it.
     pub committed: Log,
-    /// Properties that a step broke, a bit each (`Broken`).
+    /// Properties that a step broke, a bit each (`ViolatedProperty`).
     pub broken: u8,
 }
 
 /// Properties whose violation shows only in a step, not in a state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
-pub enum Broken {
+pub enum ViolatedProperty {
     LeaderCompleteness = 1,
     CommittedNeverTruncated = 2,
     CommitNeedsOwnEpoch = 4,
@@ -254,7 +254,7 @@ impl fmt::Debug for Node {
         if *master != 0 {
             write!(f, " master of {master}")?;
         }
-        if *lost != Lost::Nothing {
+        if *lost != DiskLossExtent::Nothing {
             write!(f, " lost {lost:?}")?;
         }
         Ok(())

@@ -1,8 +1,8 @@
 //! What each step does. Every function is one atomic step of one node, or of the agreed state.
 
 use super::super::log::Log;
-use super::state::{Broken, Lost, Step, World};
-use super::{Election, Point, Rule};
+use super::state::{DiskLossExtent, Step, ViolatedProperty, World};
+use super::{CoveragePoint, Election, Rule};
 use crate::bit;
 
 /// Turns (epoch, seq) into (seq, epoch): the order used when `Rule::GreatestByEpoch` is off.
@@ -58,7 +58,7 @@ impl Election {
                 let slave = &w.nodes[usize::from(node)];
                 let known = slave.log.prefix(w.sent[usize::from(epoch)].commit);
                 if !known.begins(w.committed) {
-                    self.broke(w, Broken::ReadIsCommittedPrefix);
+                    self.broke(w, ViolatedProperty::ReadIsCommittedPrefix);
                 }
             }
             Step::AnnounceAlone(node) => {
@@ -69,7 +69,7 @@ impl Election {
         }
     }
 
-    fn broke(&self, w: &mut World, what: Broken) {
+    fn broke(&self, w: &mut World, what: ViolatedProperty) {
         w.broken |= what as u8;
     }
 
@@ -95,7 +95,7 @@ impl Election {
         }
         if voter.master != 0 && self.on(Rule::FenceStopsMaster) {
             voter.master = 0;
-            self.saw(Point::MasterFenced);
+            self.saw(CoveragePoint::MasterFenced);
         }
         voter.lost_len = 0;
         voter.late = 0;
@@ -106,7 +106,7 @@ impl Election {
                 voter.report = position;
                 voter.report_lives =
                     voter.lives == w.last && voter.log.last_epoch() == w.last && w.last > 0;
-            } else if voter.lost == Lost::Tail && voter.votes & bit(w.last) != 0 {
+            } else if voter.lost == DiskLossExtent::Tail && voter.votes & bit(w.last) != 0 {
                 voter.report_bound = voter.bound;
             }
         }
@@ -116,9 +116,9 @@ impl Election {
     pub(super) fn may_report(&self, w: &World, node: u8) -> bool {
         let voter = &w.nodes[usize::from(node)];
         let silent = match voter.lost {
-            Lost::Nothing => false,
-            Lost::Tail => self.on(Rule::RecoveringNotCounted),
-            Lost::Disk => self.on(Rule::WipedNotCounted),
+            DiskLossExtent::Nothing => false,
+            DiskLossExtent::Tail => self.on(Rule::RecoveringNotCounted),
+            DiskLossExtent::Disk => self.on(Rule::WipedNotCounted),
         };
         voter.votes & bit(w.last) != 0 && !silent
     }
@@ -131,7 +131,7 @@ impl Election {
         let mut changed = false;
         let mut bounds = false;
         if w.nodes[usize::from(holder)].report != floor + 1 {
-            self.broke(w, Broken::FloorHeld);
+            self.broke(w, ViolatedProperty::FloorHeld);
         }
         let reports =
             w.nodes.iter().filter(|member| member.report != 0 || member.report_bound != 0).count();
@@ -143,31 +143,31 @@ impl Election {
             if self.on(Rule::ElectOnce) {
                 bounds |= member.report_bound != 0;
                 if member.report_lives && reports == 1 {
-                    self.saw(Point::ElectedAlone);
+                    self.saw(CoveragePoint::ElectedAlone);
                 }
                 (member.report, member.report_bound, member.report_lives) = (0, 0, false);
             }
         }
         if changed {
             w.changes += 1;
-            self.saw(Point::VotersChanged);
+            self.saw(CoveragePoint::VotersChanged);
         }
         if bounds {
-            self.saw(Point::BoundCounted);
+            self.saw(CoveragePoint::BoundCounted);
         }
         let sent = &mut w.sent[usize::from(epoch)];
         sent.floor = floor;
         w.nodes[usize::from(holder)].holds |= bit(epoch);
         let elected = &mut w.nodes[usize::from(winner)];
         // A process that died after reporting is not the elected one; nor is one that has promised a later epoch since.
-        if elected.lost == Lost::Nothing || !self.on(Rule::WipedNotCounted) {
+        if elected.lost == DiskLossExtent::Nothing || !self.on(Rule::WipedNotCounted) {
             elected.master = epoch;
             if self.scope.lives {
                 elected.lives = epoch;
             }
         }
         if elected.log.order() < floor {
-            self.saw(Point::ElectedBelowFloor);
+            self.saw(CoveragePoint::ElectedBelowFloor);
         }
     }
 
@@ -179,7 +179,7 @@ impl Election {
         let common = w.nodes[usize::from(node)].log.common(source);
         self.cut_to(w, node, common);
         w.nodes[usize::from(node)].log = source;
-        self.saw(Point::FloorFetched);
+        self.saw(CoveragePoint::FloorFetched);
     }
 
     /// The durable file of a node that has the floor of `epoch`.
@@ -198,7 +198,7 @@ impl Election {
         // A superseded master that starts late knows nothing of later epochs.
         let is_newest = w.committed.last_epoch() < master.master;
         if is_newest && !w.committed.begins(master.log) {
-            self.broke(w, Broken::LeaderCompleteness);
+            self.broke(w, ViolatedProperty::LeaderCompleteness);
         }
         self.push(w, node);
     }
@@ -225,7 +225,7 @@ impl Election {
             self.acknowledge(w, node, epoch);
         }
         if !known.begins(w.committed) && self.on(Rule::WatermarkAfterMatch) {
-            self.broke(w, Broken::ReadIsCommittedPrefix);
+            self.broke(w, ViolatedProperty::ReadIsCommittedPrefix);
         }
     }
 
@@ -245,10 +245,12 @@ impl Election {
         let slave = w.nodes[usize::from(node)];
         let mutant = [Rule::PromiseStopsAppends, Rule::PromiseDurable];
         if slave.promise > epoch && mutant.iter().all(|rule| self.on(*rule)) {
-            self.broke(w, Broken::NoAckBelowPromise);
+            self.broke(w, ViolatedProperty::NoAckBelowPromise);
         }
         // A damaged node keeps its promise and reports its durable data truthfully: counting it would do no harm.
-        if slave.lost == Lost::Tail || (slave.lost == Lost::Disk && self.on(Rule::WipedNotAcked)) {
+        if slave.lost == DiskLossExtent::Tail
+            || (slave.lost == DiskLossExtent::Disk && self.on(Rule::WipedNotAcked))
+        {
             return;
         }
         let upto = if self.on(Rule::AckAfterSync) { slave.durable } else { slave.log.len() };
@@ -269,7 +271,7 @@ impl Election {
         if !self.on(Rule::LateCutRefused) {
             w.nodes[usize::from(node)].late = common + 1;
         }
-        self.saw(Point::TailCut);
+        self.saw(CoveragePoint::TailCut);
     }
 
     /// Truncates the node's file. An old epoch's master may make it drop what a later epoch has committed without this
@@ -284,7 +286,7 @@ impl Election {
         member.durable = upto;
         let direct = [Rule::CutAtDivergence, Rule::LateCutRefused];
         if lost && direct.iter().all(|rule| self.on(*rule)) {
-            self.broke(w, Broken::CommittedNeverTruncated);
+            self.broke(w, ViolatedProperty::CommittedNeverTruncated);
         }
     }
 
@@ -319,7 +321,7 @@ impl Election {
         let master = w.nodes[usize::from(node)];
         let epoch = master.master;
         if master.log.epoch_at(upto) != epoch && self.on(Rule::OwnEpochCommits) {
-            self.broke(w, Broken::CommitNeedsOwnEpoch);
+            self.broke(w, ViolatedProperty::CommitNeedsOwnEpoch);
         }
         w.sent[usize::from(epoch)].commit = upto;
         if w.epoch == epoch && w.last == epoch && self.scope.changes > 0 {
@@ -331,7 +333,7 @@ impl Election {
     /// Records all of `log` as committed: from now on clients may have seen it.
     fn commit_upto(&self, w: &mut World, log: Log) {
         if !log.begins(w.committed) && !w.committed.begins(log) {
-            self.broke(w, Broken::CommittedNeverTruncated);
+            self.broke(w, ViolatedProperty::CommittedNeverTruncated);
         }
         if log.len() > w.committed.len() {
             w.committed = log;
@@ -341,7 +343,7 @@ impl Election {
     fn crash(&self, w: &mut World, node: u8) {
         let member = &mut w.nodes[usize::from(node)];
         if member.durable < member.log.len() {
-            self.saw(Point::UnsyncedLost);
+            self.saw(CoveragePoint::UnsyncedLost);
         }
         member.log = member.log.prefix(member.durable);
         member.promise = member.kept;
@@ -359,12 +361,12 @@ impl Election {
         self.crash(w, node);
         let member = &mut w.nodes[usize::from(node)];
         // Nothing was acknowledged during the recovery, so a second damage keeps the bound of the first.
-        if member.lost == Lost::Nothing {
+        if member.lost == DiskLossExtent::Nothing {
             member.lost_len = member.log.len();
             let end = if self.on(Rule::BoundIsEnd) { member.log } else { member.log.prefix(upto) };
             member.bound = if bound { end.order() + 1 } else { 0 };
         }
-        member.lost = Lost::Tail;
+        member.lost = DiskLossExtent::Tail;
         member.lives = 0;
         member.log = member.log.prefix(upto);
         member.durable = upto;
@@ -375,11 +377,11 @@ impl Election {
 
     fn recover(&self, w: &mut World, node: u8) {
         let member = &mut w.nodes[usize::from(node)];
-        member.lost = Lost::Nothing;
+        member.lost = DiskLossExtent::Nothing;
         (member.lost_len, member.bound) = (0, 0);
         let epoch = member.promise;
         self.acknowledge(w, node, epoch);
-        self.saw(Point::Recovered);
+        self.saw(CoveragePoint::Recovered);
     }
 
     fn wipe(&self, w: &mut World, node: u8) {
@@ -388,7 +390,7 @@ impl Election {
         member.log = Log::default();
         (member.durable, member.promise, member.kept, member.master) = (0, 0, 0, 0);
         member.lives = 0;
-        member.lost = Lost::Disk;
+        member.lost = DiskLossExtent::Disk;
     }
 
     /// Rolls the disk back to an image whose file ends at `upto`, and whose promise is no newer than that file.
@@ -399,7 +401,7 @@ impl Election {
         (member.log, member.durable) = (log, upto);
         (member.promise, member.kept) = (log.last_epoch(), log.last_epoch());
         if !self.on(Rule::RollBackNoticed) {
-            member.lost = Lost::Nothing;
+            member.lost = DiskLossExtent::Nothing;
         }
     }
 

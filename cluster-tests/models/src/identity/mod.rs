@@ -32,10 +32,13 @@ mod state;
 
 use std::collections::HashMap;
 
-pub use state::{Broken, CLUSTERS_MAX, Cluster, Disk, GONE, HOSTS, Member, Memory, Step, World};
+pub use state::{
+    CLUSTERS_MAX, Cluster, Disk, GONE, HOSTS, Member, Step, ViolatedProperty, VoterStateIntegrity,
+    World,
+};
 use stateright::{Model, Property};
 
-use super::{Checked, Protocol};
+use super::{ProtocolModel, TraceableModel};
 
 /// The protocol rules that a search can switch off.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -60,7 +63,7 @@ pub struct Scope {
     pub faults: u8,
 }
 
-pub type Identity = Protocol<Scope, Rule>;
+pub type Identity = ProtocolModel<Scope, Rule>;
 
 impl Identity {
     fn add_cluster(&self, w: &mut World, cluster: Cluster) -> u8 {
@@ -80,7 +83,7 @@ impl Identity {
         let uuid = w.disks[host].uuid;
         let member = &mut w.clusters[usize::from(cluster) - 1].members[host];
         if member.taken {
-            w.broken |= Broken::OneIncarnation as u8;
+            w.broken |= ViolatedProperty::OneIncarnation as u8;
         }
         *member = Member { uuid, votes: true, taken: true, ..*member };
         w.disks[host] = Disk { uuid, cluster, ..Disk::default() };
@@ -139,8 +142,8 @@ impl Identity {
                 let uuid = w.disks[usize::from(host)].uuid;
                 w.disks[usize::from(host)] = Disk { uuid, ..Disk::default() };
             }
-            Step::LoseLog(host) => w.disks[usize::from(host)].memory = Memory::Lost,
-            Step::RollBack(host) => w.disks[usize::from(host)].memory = Memory::Old,
+            Step::LoseLog(host) => w.disks[usize::from(host)].memory = VoterStateIntegrity::Lost,
+            Step::RollBack(host) => w.disks[usize::from(host)].memory = VoterStateIntegrity::Old,
             Step::Swap(host) => w.disks.swap(usize::from(host), HOSTS),
         }
         self.tidy(w);
@@ -164,7 +167,7 @@ impl Identity {
                 other != number && cluster.served && !cluster.superseded && is_there
             };
             if cluster.founded && !cluster.superseded && (1..=CLUSTERS_MAX as u8).any(lives) {
-                w.broken |= Broken::OneCluster as u8;
+                w.broken |= ViolatedProperty::OneCluster as u8;
             }
         }
     }
@@ -254,7 +257,7 @@ impl World {
     /// Whether the node of this host takes part, as far as it can know.
     fn speaks(&self, host: usize) -> bool {
         let disk = &self.disks[host];
-        disk.cluster != 0 && !disk.marker && disk.memory != Memory::Lost
+        disk.cluster != 0 && !disk.marker && disk.memory != VoterStateIntegrity::Lost
     }
 
     fn is_current(&self, host: usize, cluster: u8) -> bool {
@@ -340,7 +343,9 @@ impl Model for Identity {
 
     fn properties(&self) -> Vec<Property<Identity>> {
         vec![
-            Property::always("OneCluster", |_, w: &World| w.broken & Broken::OneCluster as u8 == 0),
+            Property::always("OneCluster", |_, w: &World| {
+                w.broken & ViolatedProperty::OneCluster as u8 == 0
+            }),
             Property::always("RescueFences", |_, w: &World| {
                 let speaking = (0..HOSTS).filter(|host| w.speaks(*host));
                 let known = speaking.map(|host| w.disks[host].cluster);
@@ -353,7 +358,7 @@ impl Model for Identity {
             Property::always("OneIncarnation", |_, w: &World| {
                 let members = w.clusters.iter().flat_map(|cluster| &cluster.members);
                 let once = members.into_iter().all(|member| !member.reused);
-                once && w.broken & Broken::OneIncarnation as u8 == 0
+                once && w.broken & ViolatedProperty::OneIncarnation as u8 == 0
             }),
             Property::always("SilentBeforeTold", |_, w: &World| {
                 (0..HOSTS).all(|host| !w.speaks(host) || !w.disks[host].told)
@@ -382,7 +387,9 @@ impl Identity {
                 out.push(Step::Take { host: number, cluster });
             }
             let may_ask = is_free
-                || (!self.on(Rule::MarkerFirst) && disk.memory != Memory::Whole && !disk.told);
+                || (!self.on(Rule::MarkerFirst)
+                    && disk.memory != VoterStateIntegrity::Whole
+                    && !disk.told);
             let grants =
                 w.has_majority(cluster) && !w.clusters[usize::from(cluster) - 1].superseded;
             if may_ask && member.uuid != disk.uuid && grants {
@@ -395,7 +402,10 @@ impl Identity {
         }
         let is_over = w.clusters[usize::from(disk.cluster) - 1].superseded;
         let is_elsewhere = (is_over || !w.has_majority(disk.cluster)) && w.any_majority();
-        if disk.memory != Memory::Whole || !w.is_current(host, disk.cluster) || is_elsewhere {
+        if disk.memory != VoterStateIntegrity::Whole
+            || !w.is_current(host, disk.cluster)
+            || is_elsewhere
+        {
             out.push(Step::Relinquish(number));
         }
     }
@@ -405,7 +415,7 @@ impl Identity {
         let host = host as u8;
         if disk.cluster != 0 {
             out.push(Step::Wipe(host));
-            if disk.memory == Memory::Whole && !disk.marker {
+            if disk.memory == VoterStateIntegrity::Whole && !disk.marker {
                 out.extend([Step::LoseLog(host), Step::RollBack(host)]);
             }
             if has_room && w.any_majority() {
@@ -416,7 +426,7 @@ impl Identity {
     }
 }
 
-impl Checked for Identity {
+impl TraceableModel for Identity {
     fn trace(&self, world: &World, step: Option<&Step>) -> String {
         let step = step.map_or(String::new(), |step| format!("{step:?}"));
         format!("{step:<32} in {world:?}")

@@ -10,7 +10,7 @@ pub const GONE: u8 = 9;
 
 /// What a disk still knows of what its node has voted, promised and acknowledged.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug)]
-pub enum Memory {
+pub enum VoterStateIntegrity {
     #[default]
     Whole,
     /// The disk was rolled back, which only other nodes can detect.
@@ -25,7 +25,7 @@ pub struct Disk {
     pub uuid: u8,
     /// The number of the disk's cluster, or 0 if it is blank.
     pub cluster: u8,
-    pub memory: Memory,
+    pub memory: VoterStateIntegrity,
     /// The marker says that this node has given up its identity, and waits for another.
     pub marker: bool,
     /// Other nodes were informed that this disk has forgotten something.
@@ -67,14 +67,14 @@ pub struct World {
     /// The disks that have told the first host that they are blank, while it is blank itself; 0: none.
     pub asked: [u8; HOSTS],
     pub faults: u8,
-    /// Properties that a step broke, a bit each (`Broken`).
+    /// Properties that a step broke, a bit each (`ViolatedProperty`).
     pub broken: u8,
 }
 
 /// Properties whose violation shows only in a step, not in a state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
-pub enum Broken {
+pub enum ViolatedProperty {
     OneCluster = 1,
     OneIncarnation = 2,
 }

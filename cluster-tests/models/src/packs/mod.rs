@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 
 use stateright::{Model, Property};
 
-use super::{Checked, Protocol};
+use super::{ProtocolModel, TraceableModel};
 
 pub const NODES: usize = 3;
 /// The node whose disk is broken, in a scope with one: the first that builds.
@@ -92,7 +92,7 @@ pub enum Step {
 
 /// Properties whose violation shows only in a step, not in a state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Broken {
+pub enum ViolatedProperty {
     GenerationEquivalent = 1,
     CancelledStays = 2,
     CancelEndsItsPack = 4,
@@ -101,7 +101,7 @@ pub enum Broken {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Point {
+pub enum CoveragePoint {
     CancelledAndStartedAgain,
     StartedAgainAfterElection,
     LateSealRefused,
@@ -110,8 +110,8 @@ pub enum Point {
     SwitchedWithoutTheOdd,
 }
 
-impl From<Point> for u32 {
-    fn from(point: Point) -> u32 {
+impl From<CoveragePoint> for u32 {
+    fn from(point: CoveragePoint) -> u32 {
         point as u32
     }
 }
@@ -164,7 +164,7 @@ pub fn base(seal_of: u8, wrong: bool) -> u8 {
     2 * seal_of + u8::from(wrong)
 }
 
-pub type Packs = Protocol<Scope, Rule, Point>;
+pub type Packs = ProtocolModel<Scope, Rule, CoveragePoint>;
 
 impl Packs {
     // ---- which steps are possible ----
@@ -236,7 +236,7 @@ impl Packs {
     }
 }
 
-fn held(w: &World, what: Broken) -> bool {
+fn held(w: &World, what: ViolatedProperty) -> bool {
     w.broken & what as u8 == 0
 }
 
@@ -268,7 +268,9 @@ impl Model for Packs {
 
     fn properties(&self) -> Vec<Property<Packs>> {
         vec![
-            Property::always("GenerationEquivalent", |_, w| held(w, Broken::GenerationEquivalent)),
+            Property::always("GenerationEquivalent", |_, w| {
+                held(w, ViolatedProperty::GenerationEquivalent)
+            }),
             Property::always("SealOfItsPack", |model: &Packs, w: &World| {
                 w.pack.seal_of == 0 || w.pack.seal_of == w.pack.id || model.scope.second_wall_only
             }),
@@ -276,16 +278,20 @@ impl Model for Packs {
                 let of_this = w.pack.agreed == 0 || w.pack.agreed / 2 == w.pack.seal_of;
                 of_this || model.scope.second_wall_only
             }),
-            Property::always("CancelledStays", |_, w| held(w, Broken::CancelledStays)),
-            Property::always("CancelEndsItsPack", |_, w| held(w, Broken::CancelEndsItsPack)),
-            Property::always("PackComesToEnd", |_, w| held(w, Broken::PackComesToEnd)),
-            Property::always("SwitchedToMajority", |_, w| held(w, Broken::SwitchedToMajority)),
+            Property::always("CancelledStays", |_, w| held(w, ViolatedProperty::CancelledStays)),
+            Property::always("CancelEndsItsPack", |_, w| {
+                held(w, ViolatedProperty::CancelEndsItsPack)
+            }),
+            Property::always("PackComesToEnd", |_, w| held(w, ViolatedProperty::PackComesToEnd)),
+            Property::always("SwitchedToMajority", |_, w| {
+                held(w, ViolatedProperty::SwitchedToMajority)
+            }),
             Property::sometimes("a switch", |_, w: &World| w.switched),
         ]
     }
 }
 
-impl Checked for Packs {
+impl TraceableModel for Packs {
     fn trace(&self, world: &World, step: Option<&Step>) -> String {
         let step = step.map_or(String::new(), |step| format!("{step:?}"));
         format!("{step:<60} in {world:?}")

@@ -1,6 +1,9 @@
 //! What each step does.
 
-use super::{BROKEN_NODE, Broken, Command, NODES, Pack, Packs, Point, Rule, Step, World, base};
+use super::{
+    BROKEN_NODE, Command, CoveragePoint, NODES, Pack, Packs, Rule, Step, ViolatedProperty, World,
+    base,
+};
 
 impl Packs {
     pub(super) fn perform(&self, w: &mut World, step: Step) {
@@ -74,9 +77,9 @@ impl Packs {
                 let names = pack == w.pack.id || !self.on(Rule::SealNamesPack);
                 if w.pack.id == 0 || w.pack.seal_of != 0 || !names {
                     self.saw(if w.pack.id != 0 && pack != w.pack.id {
-                        Point::LateSealRefused
+                        CoveragePoint::LateSealRefused
                     } else {
-                        Point::RepeatRefused
+                        CoveragePoint::RepeatRefused
                     });
                     return;
                 }
@@ -98,17 +101,17 @@ impl Packs {
     fn start(&self, w: &mut World, after: u8) {
         let names = after == w.changed || !self.on(Rule::StartNamesLast);
         if w.pack.id != 0 || !names {
-            return self.saw(Point::RepeatRefused);
+            return self.saw(CoveragePoint::RepeatRefused);
         }
         if !w.wanted {
-            w.broken |= Broken::CancelledStays as u8;
+            w.broken |= ViolatedProperty::CancelledStays as u8;
             return;
         }
         if w.index > 0 {
             self.saw(if w.again != 0 {
-                Point::StartedAgainAfterElection
+                CoveragePoint::StartedAgainAfterElection
             } else {
-                Point::CancelledAndStartedAgain
+                CoveragePoint::CancelledAndStartedAgain
             });
         }
         w.index += 1;
@@ -121,10 +124,10 @@ impl Packs {
     fn cancel(&self, w: &mut World, pack: u8) {
         let present = if w.pack.id != 0 { w.pack.id } else { w.again };
         if present == 0 || (present != pack && self.on(Rule::CancelNamesPack)) {
-            return self.saw(Point::RepeatRefused);
+            return self.saw(CoveragePoint::RepeatRefused);
         }
         if present != pack {
-            w.broken |= Broken::CancelEndsItsPack as u8;
+            w.broken |= ViolatedProperty::CancelEndsItsPack as u8;
             return;
         }
         w.index += 1;
@@ -135,7 +138,7 @@ impl Packs {
     fn say_base(&self, w: &mut World, of: u8, node: u8, base: u8) {
         let names = of == w.pack.id || !self.on(Rule::BaseNamesPack);
         if w.pack.id == 0 || w.pack.seal_of == 0 || !names {
-            return self.saw(Point::RepeatRefused);
+            return self.saw(CoveragePoint::RepeatRefused);
         }
         let pack = &mut w.pack;
         let known = std::mem::replace(&mut pack.builds[usize::from(node)], base) == base;
@@ -157,7 +160,7 @@ impl Packs {
         let other = pack.agreed ^ 1;
         let outvoted = votes(pack, other) >= 2 && votes(pack, other) > votes(pack, pack.agreed);
         if outvoted && self.on(Rule::TwoOutvote) {
-            self.saw(Point::FirstBaseOutvoted);
+            self.saw(CoveragePoint::FirstBaseOutvoted);
             pack.agreed = other;
             let builds = pack.builds;
             if self.on(Rule::ReadyNamesBase) {
@@ -172,14 +175,14 @@ impl Packs {
         let right = pack.builds.iter().filter(|built| **built % 2 == 0).count();
         let all = pack.builds.iter().all(|built| *built != 0);
         if all && right >= 2 && !pack.agreed.is_multiple_of(2) {
-            w.broken |= Broken::PackComesToEnd as u8;
+            w.broken |= ViolatedProperty::PackComesToEnd as u8;
         }
     }
 
     fn switch(&self, w: &mut World) {
         w.switched = true;
         if w.pack.drops && w.linked {
-            w.broken |= Broken::GenerationEquivalent as u8;
+            w.broken |= ViolatedProperty::GenerationEquivalent as u8;
         }
         if self.scope.builds {
             // Ready nodes append to both files. A majority of the nodes must be ready and have the new generation.
@@ -187,10 +190,10 @@ impl Packs {
                 w.files.iter().enumerate().filter(|(node, _)| w.pack.ready & 1 << node != 0);
             let have = ready.filter(|(_, file)| **file == w.pack.agreed).count();
             if have < 2 {
-                w.broken |= Broken::SwitchedToMajority as u8;
+                w.broken |= ViolatedProperty::SwitchedToMajority as u8;
             }
             if w.pack.builds[usize::from(BROKEN_NODE)] % 2 == 1 && w.pack.agreed.is_multiple_of(2) {
-                self.saw(Point::SwitchedWithoutTheOdd);
+                self.saw(CoveragePoint::SwitchedWithoutTheOdd);
             }
         }
     }

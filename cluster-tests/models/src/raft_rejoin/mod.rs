@@ -48,10 +48,12 @@
 mod state;
 mod steps;
 
-pub use state::{Broken, Entry, Log, NODES_MAX, Node, Role, Sent, Step, TERMS_MAX, World};
+pub use state::{
+    Entry, Log, NODES_MAX, Node, Role, SentAppends, Step, TERMS_MAX, ViolatedProperty, World,
+};
 use stateright::{Model, Property};
 
-use super::{Checked, Protocol};
+use super::{ProtocolModel, TraceableModel};
 use crate::bit;
 
 /// The protocol rules that a search can switch off.
@@ -83,7 +85,7 @@ pub enum Rule {
 
 /// Events that the search must reach, or its scope is too small.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Point {
+pub enum CoveragePoint {
     Rejoined,
     /// The sender of the snapshot had been deposed.
     LateSnapshot,
@@ -100,8 +102,8 @@ pub enum Point {
     OldDiskHeard,
 }
 
-impl From<Point> for u32 {
-    fn from(point: Point) -> u32 {
+impl From<CoveragePoint> for u32 {
+    fn from(point: CoveragePoint) -> u32 {
         point as u32
     }
 }
@@ -124,7 +126,7 @@ pub struct Scope {
     pub old_disk: bool,
 }
 
-pub type RaftRejoin = Protocol<Scope, Rule, Point>;
+pub type RaftRejoin = ProtocolModel<Scope, Rule, CoveragePoint>;
 
 impl RaftRejoin {
     /// The indices of all running processes: the nodes, and then the replaced disk.
@@ -268,7 +270,7 @@ impl Model for RaftRejoin {
             }
             let log = Log::default().push(Entry { term: 1, loss: 0 });
             (world.nodes[0].log, world.nodes[0].role) = (log, Role::Leader);
-            world.sent[1] = Sent { log, commit: 0, led: true };
+            world.sent[1] = SentAppends { log, commit: 0, led: true };
         }
         vec![world]
     }
@@ -309,16 +311,18 @@ impl Model for RaftRejoin {
     }
 
     fn properties(&self) -> Vec<Property<RaftRejoin>> {
-        fn held(w: &World, what: Broken) -> bool {
+        fn held(w: &World, what: ViolatedProperty) -> bool {
             w.broken & what as u8 == 0
         }
         vec![
-            Property::always("OneLeaderATerm", |_, w: &World| held(w, Broken::OneLeaderATerm)),
+            Property::always("OneLeaderATerm", |_, w: &World| {
+                held(w, ViolatedProperty::OneLeaderATerm)
+            }),
             Property::always("LeaderCompleteness", |_, w: &World| {
-                held(w, Broken::LeaderCompleteness)
+                held(w, ViolatedProperty::LeaderCompleteness)
             }),
             Property::always("CommittedNeverDiffers", |_, w: &World| {
-                held(w, Broken::CommittedNeverDiffers)
+                held(w, ViolatedProperty::CommittedNeverDiffers)
             }),
             Property::always("AcknowledgedIsKept", |_, w: &World| keeps_acknowledged(w)),
         ]
@@ -337,7 +341,7 @@ fn keeps_acknowledged(w: &World) -> bool {
     })
 }
 
-impl Checked for RaftRejoin {
+impl TraceableModel for RaftRejoin {
     fn trace(&self, world: &World, step: Option<&Step>) -> String {
         let step = step.map_or(String::new(), |step| step.to_string());
         format!("{step:<45} in {world:?}")

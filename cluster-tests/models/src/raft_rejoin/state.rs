@@ -101,7 +101,7 @@ pub struct Node {
 
 /// What the leader of a term has sent.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub struct Sent {
+pub struct SentAppends {
     pub log: Log,
     pub commit: u8,
     pub led: bool,
@@ -110,19 +110,19 @@ pub struct Sent {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct World {
     pub nodes: [Node; NODES_MAX],
-    pub sent: [Sent; TERMS_MAX + 1],
+    pub sent: [SentAppends; TERMS_MAX + 1],
     pub losses: u8,
     /// The node whose old disk still runs, counted from 1, or 0; and the number of the loss when it was replaced.
     pub old_disk_of: u8,
     pub replaced: u8,
-    /// Properties that a step broke, a bit each (`Broken`).
+    /// Properties that a step broke, a bit each (`ViolatedProperty`).
     pub broken: u8,
 }
 
 /// Properties whose violation shows only in a step, not in a state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
-pub enum Broken {
+pub enum ViolatedProperty {
     OneLeaderATerm = 1,
     LeaderCompleteness = 2,
     CommittedNeverDiffers = 4,

@@ -1,7 +1,9 @@
 //! What each step does.
 
-use super::state::{Broken, Entry, Log, NODES_MAX, Node, Role, Sent, Step, TERMS_MAX, World};
-use super::{Point, RaftRejoin, Rule};
+use super::state::{
+    Entry, Log, NODES_MAX, Node, Role, SentAppends, Step, TERMS_MAX, ViolatedProperty, World,
+};
+use super::{CoveragePoint, RaftRejoin, Rule};
 use crate::bit;
 
 impl RaftRejoin {
@@ -43,16 +45,16 @@ impl RaftRejoin {
     fn vote(&self, w: &mut World, voter: u8, candidate: u8, term: u8) {
         let id = self.id(w, voter);
         if voter == self.scope.nodes {
-            self.saw(Point::OldDiskHeard);
+            self.saw(CoveragePoint::OldDiskHeard);
         }
         let member = &mut w.nodes[usize::from(voter)];
         (member.term, member.voted, member.role) = (term, true, Role::Follower);
         if member.lost != 0 {
-            self.saw(Point::VotedAgain);
+            self.saw(CoveragePoint::VotedAgain);
         }
         let others = w.nodes.iter().map(|other| other.votes[usize::from(term)]);
         if others.fold(0, |votes, other| votes | other) & bit(id) != 0 {
-            self.saw(Point::VotedTwice);
+            self.saw(CoveragePoint::VotedTwice);
         }
         w.nodes[usize::from(candidate)].votes[usize::from(term)] |= bit(id);
         self.elect(w, candidate);
@@ -71,13 +73,13 @@ impl RaftRejoin {
         // Which nodes have voted no longer matters, only that the candidate has a majority.
         candidate.votes[term] = bit(self.scope.nodes) - 1;
         if w.sent[term].led {
-            w.broken |= Broken::OneLeaderATerm as u8;
+            w.broken |= ViolatedProperty::OneLeaderATerm as u8;
         }
         let log = candidate.log;
         if w.sent[..term].iter().any(|sent| !sent.log.prefix(sent.commit).begins(log)) {
-            w.broken |= Broken::LeaderCompleteness as u8;
+            w.broken |= ViolatedProperty::LeaderCompleteness as u8;
         }
-        w.sent[term] = Sent { log, commit: 0, led: true };
+        w.sent[term] = SentAppends { log, commit: 0, led: true };
     }
 
     pub(super) fn is_majority(&self, count: u32) -> bool {
@@ -103,7 +105,7 @@ impl RaftRejoin {
         let acked = &mut follower.acked[usize::from(term)];
         *acked = if counts { upto.max(*acked) } else { *acked };
         if self.commit(w, term) && w.nodes[usize::from(node)].lost != 0 {
-            self.saw(Point::AckedAgain);
+            self.saw(CoveragePoint::AckedAgain);
         }
     }
 
@@ -134,16 +136,16 @@ impl RaftRejoin {
         for other in &w.sent {
             let known = other.log.prefix(other.commit);
             if !known.begins(committed) && !committed.begins(known) {
-                w.broken |= Broken::CommittedNeverDiffers as u8;
+                w.broken |= ViolatedProperty::CommittedNeverDiffers as u8;
             }
         }
         if w.sent[at + 1..].iter().any(|later| later.led && !committed.begins(later.log)) {
-            w.broken |= Broken::LeaderCompleteness as u8;
+            w.broken |= ViolatedProperty::LeaderCompleteness as u8;
         }
         w.sent[at].commit = upto;
         let lost = |node: &&Node| node.acked[at] >= upto && !committed.begins(node.log);
         if w.nodes.iter().filter(lost).any(|node| node.rejoining != 0) {
-            self.saw(Point::LostAckCounted);
+            self.saw(CoveragePoint::LostAckCounted);
         }
         true
     }
@@ -154,10 +156,10 @@ impl RaftRejoin {
         (member.log, member.term, member.voted, member.role) =
             (Log::default(), 0, false, Role::Follower);
         if member.rejoining != 0 {
-            self.saw(Point::LostWhileRejoining);
+            self.saw(CoveragePoint::LostWhileRejoining);
         }
         if member.lost != 0 && member.rejoining == 0 {
-            self.saw(Point::LostAgain);
+            self.saw(CoveragePoint::LostAgain);
         }
         member.rejoining = w.losses;
         if self.scope.marks || !self.on(Rule::BootCompared) {
@@ -170,9 +172,9 @@ impl RaftRejoin {
         member.log = snapshot;
         member.term = if self.on(Rule::SenderTerm) { term } else { 0 };
         (member.voted, member.role, member.rejoining) = (false, Role::Follower, 0);
-        self.saw(Point::Rejoined);
+        self.saw(CoveragePoint::Rejoined);
         if w.sent[usize::from(term) + 1..].iter().any(|later| later.led) {
-            self.saw(Point::LateSnapshot);
+            self.saw(CoveragePoint::LateSnapshot);
         }
     }
 
@@ -200,9 +202,13 @@ impl RaftRejoin {
         let mut most = w.sent[0];
         for sent in &mut w.sent[1..floor.max(1)] {
             if sent.commit > most.commit {
-                most = Sent { log: sent.log.prefix(sent.commit), commit: sent.commit, led: false };
+                most = SentAppends {
+                    log: sent.log.prefix(sent.commit),
+                    commit: sent.commit,
+                    led: false,
+                };
             }
-            *sent = Sent::default();
+            *sent = SentAppends::default();
         }
         w.sent[0] = most;
     }
@@ -246,7 +252,7 @@ impl RaftRejoin {
         let terms = nodes.map(|node| match node.rejoining {
             0 => usize::from(node.term),
             loss => {
-                let has = |sent: &Sent| sent.log.prefix(sent.commit).rejoin(loss).is_some();
+                let has = |sent: &SentAppends| sent.log.prefix(sent.commit).rejoin(loss).is_some();
                 w.sent.iter().position(has).unwrap_or(TERMS_MAX)
             }
         });

@@ -33,10 +33,12 @@
 mod state;
 mod steps;
 
-pub use state::{Broken, Entry, Kind, Log, NODES_MAX, Node, Role, Step, TERMS_MAX, World};
+pub use state::{
+    Entry, Kind, Log, NODES_MAX, Node, Role, Step, TERMS_MAX, ViolatedProperty, World,
+};
 use stateright::{Model, Property};
 
-use super::{Checked, Protocol};
+use super::{ProtocolModel, TraceableModel};
 use crate::bit;
 
 /// The protocol rules that a search can switch off.
@@ -69,7 +71,7 @@ pub struct Scope {
     pub crashes: u8,
 }
 
-pub type RaftVoters = Protocol<Scope, Rule>;
+pub type RaftVoters = ProtocolModel<Scope, Rule>;
 
 impl RaftVoters {
     fn of_a_leader(&self, w: &World, leader: u8, out: &mut Vec<Step>) {
@@ -157,7 +159,7 @@ impl Model for RaftVoters {
 
     fn actions(&self, w: &World, out: &mut Vec<Step>) {
         // Continue after a non-voter has become leader, to see whether that does harm.
-        if w.broken & !(Broken::OnlyVotersLead as u8) != 0 {
+        if w.broken & !(ViolatedProperty::OnlyVotersLead as u8) != 0 {
             return;
         }
         for node in 0..self.scope.nodes as u8 {
@@ -176,14 +178,18 @@ impl Model for RaftVoters {
 
     fn properties(&self) -> Vec<Property<RaftVoters>> {
         vec![
-            Property::always("OneLeaderATerm", |_, w: &World| held(w, Broken::OneLeaderATerm)),
+            Property::always("OneLeaderATerm", |_, w: &World| {
+                held(w, ViolatedProperty::OneLeaderATerm)
+            }),
             Property::always("LeaderCompleteness", |_, w: &World| {
-                held(w, Broken::LeaderCompleteness)
+                held(w, ViolatedProperty::LeaderCompleteness)
             }),
             Property::always("CommittedNeverDiffers", |_, w: &World| {
-                held(w, Broken::CommittedNeverDiffers)
+                held(w, ViolatedProperty::CommittedNeverDiffers)
             }),
-            Property::always("OnlyVotersLead", |_, w: &World| held(w, Broken::OnlyVotersLead)),
+            Property::always("OnlyVotersLead", |_, w: &World| {
+                held(w, ViolatedProperty::OnlyVotersLead)
+            }),
             Property::always("ConfLagOne", |model: &RaftVoters, w: &World| {
                 w.nodes[..model.scope.nodes]
                     .iter()
@@ -207,11 +213,11 @@ impl Model for RaftVoters {
     }
 }
 
-fn held(w: &World, what: Broken) -> bool {
+fn held(w: &World, what: ViolatedProperty) -> bool {
     w.broken & what as u8 == 0
 }
 
-impl Checked for RaftVoters {
+impl TraceableModel for RaftVoters {
     fn trace(&self, world: &World, step: Option<&Step>) -> String {
         let step = step.map_or(String::new(), |step| step.to_string());
         format!("{step:<45} in {world:?}")

@@ -159,14 +159,14 @@ pub struct World {
     pub crashes: u8,
     /// Everything that was ever committed. No node sees it.
     pub committed: Log,
-    /// Properties that a step broke, a bit each (`Broken`).
+    /// Properties that a step broke, a bit each (`ViolatedProperty`).
     pub broken: u8,
 }
 
 /// Properties whose violation shows only in a step, not in a state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
-pub enum Broken {
+pub enum ViolatedProperty {
     OneLeaderATerm = 1,
     LeaderCompleteness = 2,
     CommittedNeverDiffers = 4,

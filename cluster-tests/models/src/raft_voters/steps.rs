@@ -1,6 +1,6 @@
 //! What each step does.
 
-use super::state::{Broken, Entry, Kind, Log, Node, Role, Step, TERMS_MAX, World};
+use super::state::{Entry, Kind, Log, Node, Role, Step, TERMS_MAX, ViolatedProperty, World};
 use super::{RaftVoters, Rule};
 use crate::{bit, is_majority};
 
@@ -26,7 +26,7 @@ impl RaftVoters {
         &mut w.nodes[usize::from(node)]
     }
 
-    fn broke(&self, w: &mut World, what: Broken) {
+    fn broke(&self, w: &mut World, what: ViolatedProperty) {
         w.broken |= what as u8;
     }
 
@@ -67,13 +67,13 @@ impl RaftVoters {
         }
         // Late votes may elect a leader of an earlier term, which can no longer commit.
         if w.committed.last().term < member.term && !w.committed.begins(member.log) {
-            self.broke(w, Broken::LeaderCompleteness);
+            self.broke(w, ViolatedProperty::LeaderCompleteness);
         }
         if !w.sent[usize::from(member.term)].0.is_empty() {
-            self.broke(w, Broken::OneLeaderATerm);
+            self.broke(w, ViolatedProperty::OneLeaderATerm);
         }
         if voters & bit(candidate) == 0 {
-            self.broke(w, Broken::OnlyVotersLead);
+            self.broke(w, ViolatedProperty::OnlyVotersLead);
         }
         self.at(w, candidate).role = Role::Leader;
         self.push(w, candidate, Kind::Command);
@@ -165,13 +165,13 @@ impl RaftVoters {
 
     fn commit_upto(&self, w: &mut World, term: usize, log: Log) {
         if !log.begins(w.committed) && !w.committed.begins(log) {
-            self.broke(w, Broken::CommittedNeverDiffers);
+            self.broke(w, ViolatedProperty::CommittedNeverDiffers);
         }
         if log.len() > w.committed.len() {
             w.committed = log;
             let later = &w.sent[term + 1..];
             if later.iter().any(|(sent, _)| !sent.is_empty() && !log.begins(*sent)) {
-                self.broke(w, Broken::LeaderCompleteness);
+                self.broke(w, ViolatedProperty::LeaderCompleteness);
             }
         }
     }

@@ -24,12 +24,12 @@
 mod state;
 mod steps;
 
-pub use state::{Base, Broken, EPOCHS_MAX, NODES, Node, Pack, Step, World};
+pub use state::{Base, EPOCHS_MAX, NODES, Node, Pack, Step, ViolatedProperty, World};
 use stateright::{Model, Property};
 use steps::relinks;
 
 use super::election::Name;
-use super::{Checked, Protocol};
+use super::{ProtocolModel, TraceableModel};
 use crate::bit;
 
 /// The protocol rules that a search can switch off.
@@ -68,7 +68,7 @@ pub struct Scope {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Point {
+pub enum CoveragePoint {
     Switched,
     Cancelled,
     MarkExtended,
@@ -79,13 +79,13 @@ pub enum Point {
     FlipUndone,
 }
 
-impl From<Point> for u32 {
-    fn from(point: Point) -> u32 {
+impl From<CoveragePoint> for u32 {
+    fn from(point: CoveragePoint) -> u32 {
         point as u32
     }
 }
 
-pub type Switch = Protocol<Scope, Rule, Point>;
+pub type Switch = ProtocolModel<Scope, Rule, CoveragePoint>;
 
 impl Switch {
     // ---- which steps are possible ----
@@ -291,7 +291,7 @@ impl Switch {
     }
 }
 
-fn held(w: &World, what: Broken) -> bool {
+fn held(w: &World, what: ViolatedProperty) -> bool {
     w.broken & what as u8 == 0
 }
 
@@ -337,10 +337,10 @@ impl Model for Switch {
                 model.acked_is_durable(w)
             }),
             Property::always("LeaderCompleteness", |_, w: &World| {
-                held(w, Broken::LeaderCompleteness)
+                held(w, ViolatedProperty::LeaderCompleteness)
             }),
             Property::always("CommittedNeverTruncated", |_, w: &World| {
-                held(w, Broken::CommittedNeverTruncated)
+                held(w, ViolatedProperty::CommittedNeverTruncated)
             }),
             Property::always("ChainMatch", |model: Of<'_>, w: &World| model.chains_match(w)),
             Property::always("EpochUnique", |model: Of<'_>, w: &World| model.epoch_unique(w)),
@@ -359,7 +359,7 @@ impl Model for Switch {
     }
 }
 
-impl Checked for Switch {
+impl TraceableModel for Switch {
     fn trace(&self, world: &World, step: Option<&Step>) -> String {
         let step = step.map_or(String::new(), |step| {
             format!("{:?}", step.map(|place| world.nodes[usize::from(place)].name.0))

@@ -77,7 +77,7 @@ pub struct Node {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub struct Sent {
+pub struct SentAppends {
     pub log: Log,
     pub base: Base,
     pub commit: u8,
@@ -98,7 +98,7 @@ pub struct Pack {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct World {
     pub nodes: [Node; NODES],
-    pub sent: [Sent; EPOCHS_MAX + 1],
+    pub sent: [SentAppends; EPOCHS_MAX + 1],
     pub epoch: u8,
     pub last: u8,
     /// The fence under way is for a generation switch.
@@ -122,7 +122,7 @@ pub struct World {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
-pub enum Broken {
+pub enum ViolatedProperty {
     LeaderCompleteness = 1,
     CommittedNeverTruncated = 2,
 }

@@ -1,8 +1,8 @@
 //! What each step does.
 
 use super::super::log::Log;
-use super::state::{Base, Broken, Node, Pack, RELINKS, Sent, Step, World};
-use super::{Point, Rule, Switch};
+use super::state::{Base, Node, Pack, RELINKS, SentAppends, Step, ViolatedProperty, World};
+use super::{CoveragePoint, Rule, Switch};
 use crate::bit;
 
 /// Whether any transaction from seq `from` on refers to the object.
@@ -61,7 +61,7 @@ impl Switch {
         }
     }
 
-    fn broke(&self, w: &mut World, what: Broken) {
+    fn broke(&self, w: &mut World, what: ViolatedProperty) {
         w.broken |= what as u8;
     }
 
@@ -105,14 +105,14 @@ impl Switch {
             w.base = w.pack.agreed;
             w.switched = epoch;
             w.pack = Pack::default();
-            self.saw(Point::Switched);
+            self.saw(CoveragePoint::Switched);
             if !w.nodes[usize::from(winner)].base.is_there() {
                 self.flip(w, winner);
             }
         } else if w.pack.started != 0 && self.on(Rule::OtherElectionsCancel) {
             w.pack = Pack::default();
             w.cut = Log::default();
-            self.saw(Point::Cancelled);
+            self.saw(CoveragePoint::Cancelled);
             for node in &mut w.nodes {
                 node.next = Base::default();
             }
@@ -137,7 +137,7 @@ impl Switch {
     fn start(&self, w: &mut World, node: u8) {
         let master = &w.nodes[usize::from(node)];
         if w.committed.last_epoch() < master.master && !w.committed.begins(master.log) {
-            self.broke(w, Broken::LeaderCompleteness);
+            self.broke(w, ViolatedProperty::LeaderCompleteness);
         }
         self.push(w, node, 0);
     }
@@ -177,7 +177,7 @@ impl Switch {
         // The disk keeps the order: what was appended before the cut is durable when the cut is.
         member.durable = upto;
         if lost {
-            self.broke(w, Broken::CommittedNeverTruncated);
+            self.broke(w, ViolatedProperty::CommittedNeverTruncated);
         }
     }
 
@@ -196,7 +196,7 @@ impl Switch {
         w.sent[usize::from(master.master)].commit = upto;
         let log = master.log.prefix(upto);
         if !log.begins(w.committed) && !w.committed.begins(log) {
-            self.broke(w, Broken::CommittedNeverTruncated);
+            self.broke(w, ViolatedProperty::CommittedNeverTruncated);
         }
         if log.len() > w.committed.len() {
             w.committed = log;
@@ -206,7 +206,7 @@ impl Switch {
     fn crash(&self, w: &mut World, node: u8) {
         let member = &mut w.nodes[usize::from(node)];
         if member.old_len != 0 && self.on(Rule::FlipAfterData) {
-            self.saw(Point::FlipUndone);
+            self.saw(CoveragePoint::FlipUndone);
             member.log = member.log.prefix(member.old_len);
             member.durable = member.old_len;
             member.base = Base::default();
@@ -224,7 +224,7 @@ impl Switch {
         let drops = !relinks(master.log.prefix(f), 1);
         if drops && relinks(master.log, f + 1) && self.on(Rule::MarkLooksBehind) {
             master.mark = 0; // extended: marked anew from a later F
-            self.saw(Point::MarkExtended);
+            self.saw(CoveragePoint::MarkExtended);
             return;
         }
         master.knows_dead = true;
@@ -238,7 +238,7 @@ impl Switch {
         if !w.pack.agreed.is_there() {
             w.pack.agreed = built;
         } else if w.pack.agreed != built {
-            self.saw(Point::BasesDiffered);
+            self.saw(CoveragePoint::BasesDiffered);
             if self.on(Rule::BaseAgreed) {
                 return;
             }
@@ -264,9 +264,9 @@ impl Switch {
             true => member.log,
         };
         self.saw(match (had_next, shares_cut) {
-            (true, _) => Point::Flipped,
-            (false, true) => Point::Rebased,
-            (false, false) => Point::Fetched,
+            (true, _) => CoveragePoint::Flipped,
+            (false, true) => CoveragePoint::Rebased,
+            (false, false) => CoveragePoint::Fetched,
         });
         member.old_len = old_len.max(1);
         // Only the base of the new file is surely durable. The old file remains until the flip is durable.
@@ -274,7 +274,7 @@ impl Switch {
         let by_rule = self.on(Rule::NextFollows) && self.on(Rule::RebaseKeepsTail);
         let kept = member.log;
         if by_rule && before.common(w.committed) > kept.common(w.committed) {
-            self.broke(w, Broken::CommittedNeverTruncated);
+            self.broke(w, ViolatedProperty::CommittedNeverTruncated);
         }
     }
 
@@ -285,7 +285,7 @@ impl Switch {
             let led = w.nodes.iter().find(|node| node.master == epoch).copied();
             let waits = led.is_some_and(|node| node.log.start_of(epoch).is_none());
             if lowest > epoch {
-                w.sent[usize::from(epoch)] = Sent::default();
+                w.sent[usize::from(epoch)] = SentAppends::default();
             }
             if !waits {
                 w.sent[usize::from(epoch)].floor = 0;

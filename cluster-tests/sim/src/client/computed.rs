@@ -5,7 +5,7 @@
 //! value. These also store the stateless object, and the source always names the last transaction that did so. That
 //! name is the computed value, so the checker knows which version of the stateless object a client depends on.
 
-use super::plans::{Need, SOURCE};
+use super::plans::{PlanPrerequisite, SOURCE};
 use super::{Client, value_of};
 use crate::client_log::Tag;
 use crate::parse::Object;
@@ -19,7 +19,7 @@ const TAG_OFFSET: usize = 32;
 
 impl Client {
     /// Uses the computed value, and computes it first if it is not cached.
-    pub(super) fn use_computed(&mut self, root: &Object) -> Result<(), Need> {
+    pub(super) fn use_computed(&mut self, root: &Object) -> Result<(), PlanPrerequisite> {
         let Some(&source) = root.refs.get(SOURCE) else { return Ok(()) };
         // Like an application, the client keeps the reference when it drops the source.
         if let Some(oid) = self.stateless.filter(|oid| self.cache.contains_key(oid)) {
@@ -34,7 +34,11 @@ impl Client {
     }
 
     /// Changes the source. `invalidates`: the change concerns the computed value.
-    pub(super) fn change_source(&mut self, root: &Object, invalidates: bool) -> Result<(), Need> {
+    pub(super) fn change_source(
+        &mut self,
+        root: &Object,
+        invalidates: bool,
+    ) -> Result<(), PlanPrerequisite> {
         let Some(&source) = root.refs.get(SOURCE) else { return Ok(()) };
         let (before, tag) = self.read_source(source)?;
         self.put_source(
@@ -63,7 +67,7 @@ impl Client {
     }
 
     /// The source, and the version of the stateless object that belongs to it.
-    fn read_source(&mut self, source: u64) -> Result<(Object, Tag), Need> {
+    fn read_source(&mut self, source: u64) -> Result<(Object, Tag), PlanPrerequisite> {
         let object = self.get(source)?;
         let named: Tag = *object.data[TAG_OFFSET..].first_chunk().expect("the source has a tag");
         Ok((object, if named == SAME_TRANSACTION { self.reads[&source] } else { named }))

@@ -25,7 +25,7 @@ pub(super) enum Plan {
     ChangeSource { invalidates: bool },
 }
 
-pub(super) enum Need {
+pub(super) enum PlanPrerequisite {
     Load(u64),
     Bulk(Vec<u64>),
     Oids,
@@ -57,8 +57,8 @@ impl Client {
         }
     }
 
-    pub(super) fn get(&mut self, oid: u64) -> Result<Object, Need> {
-        let (tag, object) = self.cache.get(&oid).ok_or(Need::Load(oid))?;
+    pub(super) fn get(&mut self, oid: u64) -> Result<Object, PlanPrerequisite> {
+        let (tag, object) = self.cache.get(&oid).ok_or(PlanPrerequisite::Load(oid))?;
         self.reads.insert(oid, *tag);
         Ok(object.clone())
     }
@@ -69,12 +69,12 @@ impl Client {
     }
 
     /// The `nth` unused oid. Oids are removed from the pool when their commit succeeds.
-    fn new_oid(&self, nth: usize) -> Result<u64, Need> {
+    fn new_oid(&self, nth: usize) -> Result<u64, PlanPrerequisite> {
         let unused = |oid: &&u64| !self.writes.iter().any(|(other, _)| other == *oid);
-        self.pool.iter().filter(unused).nth(nth).copied().ok_or(Need::Oids)
+        self.pool.iter().filter(unused).nth(nth).copied().ok_or(PlanPrerequisite::Oids)
     }
 
-    pub(super) fn work_out(&mut self, plan: Plan) -> Result<(), Need> {
+    pub(super) fn work_out(&mut self, plan: Plan) -> Result<(), PlanPrerequisite> {
         self.writes.clear();
         let root = self.get(0)?;
         let heads = COUNTERS;
@@ -156,7 +156,7 @@ impl Client {
                 let unknown: Vec<u64> =
                     root.refs.iter().filter(|oid| !self.cache.contains_key(oid)).copied().collect();
                 if !unknown.is_empty() {
-                    return Err(Need::Bulk(unknown));
+                    return Err(PlanPrerequisite::Bulk(unknown));
                 }
                 for oid in root.refs.clone() {
                     let object = self.get(oid)?;

@@ -11,7 +11,9 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use crate::disk::crash::CrashOutcome;
-use crate::world::script::{COMPACT_EVERY, CrashAt, Script, Scripted, Step, Who, run};
+use crate::world::script::{
+    COMPACT_EVERY, CrashAt, Script, ScriptRunResult, ScriptTargetNode, Step, run,
+};
 
 /// Timing decides whether a script reaches what it is written for. A suitable seed is searched below this number.
 const SEEDS_MAX: u64 = 60;
@@ -44,7 +46,16 @@ pub const SCRIPTS: &[Script] = {
         },
         Script {
             name: "divergent tail, cut back",
-            steps: &[Commits(4), Busy(3), Arm, CutOff(Who::Master), Busy(4), Rest, Back, Equal],
+            steps: &[
+                Commits(4),
+                Busy(3),
+                Arm,
+                CutOff(ScriptTargetNode::Master),
+                Busy(4),
+                Rest,
+                Back,
+                Equal,
+            ],
             reaches: &["orphan made"],
         },
         Script {
@@ -63,7 +74,7 @@ pub const SCRIPTS: &[Script] = {
                 Commits(6),
                 Pack,
                 PackSealed,
-                Down(Who::Slave),
+                Down(ScriptTargetNode::Slave),
                 Switched,
                 Commits(2),
                 Arm,
@@ -76,7 +87,7 @@ pub const SCRIPTS: &[Script] = {
             name: "away before the cut: tail fetch, rebuild",
             steps: &[
                 Commits(6),
-                Down(Who::Slave),
+                Down(ScriptTargetNode::Slave),
                 Commits(3),
                 Pack,
                 Switched,
@@ -91,7 +102,7 @@ pub const SCRIPTS: &[Script] = {
             name: "away over two packs: base fetch",
             steps: &[
                 Commits(6),
-                Down(Who::Slave),
+                Down(ScriptTargetNode::Slave),
                 Commits(3),
                 Pack,
                 Switched,
@@ -135,7 +146,7 @@ pub struct Tally {
     pub millis: u64,
 }
 
-struct Point {
+struct ClusterCrashCase {
     script: usize,
     seed: u64,
     crash: CrashAt,
@@ -143,7 +154,7 @@ struct Point {
 
 /// Which crash outcomes are tried at each change.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Tried {
+pub enum CrashOutcomeSelection {
     /// Every outcome at every change.
     Each,
     /// One outcome per change, in rotation.
@@ -153,10 +164,11 @@ pub enum Tried {
 /// Enumerates every change of every script, on `threads` threads.
 pub fn enumerate(
     fates: &[CrashOutcome],
-    tried: Tried,
+    tried: CrashOutcomeSelection,
     threads: usize,
 ) -> Vec<Result<Tally, String>> {
-    let first: Vec<Result<(u64, Scripted), String>> = SCRIPTS.iter().map(without_crash).collect();
+    let first: Vec<Result<(u64, ScriptRunResult), String>> =
+        SCRIPTS.iter().map(without_crash).collect();
     let mut points = Vec::new();
     for (script, first) in first.iter().enumerate() {
         let Ok((seed, first)) = first else { continue };
@@ -165,8 +177,9 @@ pub fn enumerate(
                 let nth = change as usize;
                 let down_us = DOWN_US[nth % DOWN_US.len()];
                 let turn = nth / DOWN_US.len() % fates.len();
-                let fates = if tried == Tried::Each { fates } else { &fates[turn..=turn] };
-                points.extend(fates.iter().map(|fate| Point {
+                let fates =
+                    if tried == CrashOutcomeSelection::Each { fates } else { &fates[turn..=turn] };
+                points.extend(fates.iter().map(|fate| ClusterCrashCase {
                     script,
                     seed: *seed,
                     crash: CrashAt { node, change, fate: *fate, down_us },
@@ -206,7 +219,7 @@ pub fn enumerate(
 }
 
 /// Finds the first seed with which the script reaches what it is written for. Returns that seed and run.
-fn without_crash(script: &Script) -> Result<(u64, Scripted), String> {
+fn without_crash(script: &Script) -> Result<(u64, ScriptRunResult), String> {
     let mut missing = Vec::new();
     for seed in 0..SEEDS_MAX {
         let scripted = run(script, seed, None);

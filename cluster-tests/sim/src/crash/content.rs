@@ -9,7 +9,7 @@ use packmaster_core::node::{Action, FIRST, Input, Setup, Timing, start};
 use packmaster_core::raft::RaftLog;
 use packmaster_core::replication::transfer::TransferSettings;
 use packmaster_core::shelf;
-use packmaster_core::shelf::{Kind, Shelf, TxMeta};
+use packmaster_core::shelf::{Shelf, TransactionKind, TxMeta};
 use packmaster_core::storage::Disk;
 use packmaster_core::storage::mem::MemDisk;
 use packmaster_core::storage::task::{CURRENT, RECOVERING};
@@ -26,18 +26,18 @@ pub const LARGE: usize = 1100;
 
 /// A file of the first generation, with the ends of its transactions.
 #[derive(Clone)]
-pub struct History {
+pub struct DataFileFixture {
     pub bytes: Vec<u8>,
     /// The tip after each seq. The first one is that of the seal.
     pub tips: Vec<Tip>,
 }
 
-impl History {
+impl DataFileFixture {
     /// An empty base with its seal.
-    pub fn empty() -> History {
+    pub fn empty() -> DataFileFixture {
         let disk = MemDisk::new();
         let shelf = Shelf::create(&disk, FIRST).expect("create an empty file");
-        History {
+        DataFileFixture {
             bytes: read(&disk, FIRST).expect("read the file that was just created"),
             tips: vec![shelf.tip()],
         }
@@ -45,17 +45,17 @@ impl History {
 
     /// An epoch start, then `commits` commits. Each stores the root and a new object of `len` bytes to which the root
     /// refers.
-    pub fn of(commits: u64, len: usize) -> History {
-        History::empty().epoch(1).commits(commits, len, 1)
+    pub fn of(commits: u64, len: usize) -> DataFileFixture {
+        DataFileFixture::empty().epoch(1).commits(commits, len, 1)
     }
 
-    pub fn epoch(mut self, epoch: u64) -> History {
-        self.append(Kind::EpochStart, Epoch(epoch), CommitId::NONE, &[]);
+    pub fn epoch(mut self, epoch: u64) -> DataFileFixture {
+        self.append(TransactionKind::EpochStart, Epoch(epoch), CommitId::NONE, &[]);
         self
     }
 
     /// `salt` makes the commits of one history differ from those of another.
-    pub fn commits(mut self, commits: u64, len: usize, salt: u8) -> History {
+    pub fn commits(mut self, commits: u64, len: usize, salt: u8) -> DataFileFixture {
         for _ in 0..commits {
             let oid = self.tips.len() as u64 - 1;
             let mut id = [salt; 16];
@@ -63,12 +63,23 @@ impl History {
             let root = record(0, &[salt; 10], &(1..=oid).collect::<Vec<_>>());
             let object = record(oid, &vec![salt; len], &[]);
             let epoch = self.tips.last().expect("the history has a seal").epoch;
-            self.append(Kind::Commit, epoch, CommitId(id), &[(Oid(0), root), (Oid(oid), object)]);
+            self.append(
+                TransactionKind::Commit,
+                epoch,
+                CommitId(id),
+                &[(Oid(0), root), (Oid(oid), object)],
+            );
         }
         self
     }
 
-    fn append(&mut self, kind: Kind, epoch: Epoch, commit_id: CommitId, records: &[(Oid, Bytes)]) {
+    fn append(
+        &mut self,
+        kind: TransactionKind,
+        epoch: Epoch,
+        commit_id: CommitId,
+        records: &[(Oid, Bytes)],
+    ) {
         let tip = *self.tips.last().expect("the history has a seal");
         let seq = tip.seq.next();
         let meta = TxMeta { kind, epoch, seq, time_us: 1_000_000 + seq.0, commit_id };
@@ -96,7 +107,7 @@ impl History {
         self.tips[seq as usize].offset
     }
 
-    pub fn upto_seq(mut self, seq: u64) -> History {
+    pub fn upto_seq(mut self, seq: u64) -> DataFileFixture {
         self.tips.truncate(seq as usize + 1);
         self.bytes.truncate(self.tip().offset as usize);
         self
@@ -247,7 +258,11 @@ pub fn started(disk: &Arc<dyn Disk>, nth: u64) -> anyhow::Result<RecoveredState>
 }
 
 /// Checks that the file is a prefix of `history` and reaches at least `seq`.
-pub fn expect_prefix(found: &RecoveredState, history: &History, seq: u64) -> anyhow::Result<()> {
+pub fn expect_prefix(
+    found: &RecoveredState,
+    history: &DataFileFixture,
+    seq: u64,
+) -> anyhow::Result<()> {
     let have = found.seq();
     ensure!(have >= seq, "seq {seq} was acknowledged, but the last one is {have}");
     ensure!(Seq(have) <= history.tip().seq, "seq {have} was never written");

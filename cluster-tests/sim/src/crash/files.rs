@@ -12,8 +12,8 @@ use packmaster_core::storage::{Disk, DiskFile, loss, promise};
 use packmaster_core::types::{Epoch, NodeId};
 
 use super::content::{
-    History, LARGE, RecoveredState, expect_prefix, plain_file, put, put_current, read, start_born,
-    start_node, started,
+    DataFileFixture, LARGE, RecoveredState, expect_prefix, plain_file, put, put_current, read,
+    start_born, start_node, started,
 };
 use super::{Crash, Operation};
 use crate::parse;
@@ -157,7 +157,7 @@ fn start_empty() -> Operation {
         check: Box::new(|disk, crash| {
             let found = started(disk, crash.start)?;
             ensure!(
-                found.bytes == History::empty().bytes,
+                found.bytes == DataFileFixture::empty().bytes,
                 "the first file differs from that of other nodes"
             );
             Ok(1)
@@ -177,7 +177,7 @@ fn start_once(disk: &Arc<dyn Disk>, acked: &mut u64) -> anyhow::Result<()> {
 const WHOLE: u64 = 3;
 
 fn start_torn() -> Operation {
-    let history = History::of(4, LARGE);
+    let history = DataFileFixture::of(4, LARGE);
     let torn = history.bytes.len() - 700;
     let before = history.bytes[..torn].to_vec();
     Operation {
@@ -201,7 +201,7 @@ fn start_torn() -> Operation {
 
 /// A file that got its length but not its last sectors counts as torn, too.
 fn start_hollow() -> Operation {
-    let history = History::of(4, LARGE);
+    let history = DataFileFixture::of(4, LARGE);
     let mut before = history.bytes.clone();
     let last = history.tip().seq.0 - 1;
     let begins = history.end(last) as usize;
@@ -227,7 +227,7 @@ fn start_hollow() -> Operation {
 
 /// A damaged file is cut only after the node has durably noted that it may have lost something.
 fn start_damaged() -> Operation {
-    let history = History::of(5, LARGE);
+    let history = DataFileFixture::of(5, LARGE);
     let mut damaged = history.bytes.clone();
     damaged[history.end(WHOLE) as usize + 600] ^= 1;
     let before = damaged.clone();
@@ -259,7 +259,7 @@ fn start_anew_again() -> Operation {
 }
 
 fn anew(name: &'static str, file: &'static str) -> Operation {
-    let mut damaged = History::of(2, LARGE).bytes;
+    let mut damaged = DataFileFixture::of(2, LARGE).bytes;
     damaged[20] ^= 1;
     let before = damaged.clone();
     Operation {
@@ -275,7 +275,7 @@ fn anew(name: &'static str, file: &'static str) -> Operation {
             let found = started(disk, crash.start)?;
             ensure!(found.recovering, "the node lost everything but does not know it");
             expect_loss(disk, damaged.len())?;
-            ensure!(found.bytes == History::empty().bytes, "the new file is not empty");
+            ensure!(found.bytes == DataFileFixture::empty().bytes, "the new file is not empty");
             let mut names = disk.list()?.into_iter().filter(|name| name != CURRENT);
             let kept = names.any(|name| read(&**disk, &name).is_ok_and(|bytes| bytes == damaged));
             ensure!(kept, "the damaged file is gone");
@@ -316,7 +316,7 @@ fn expect_sound(found: &RecoveredState, crash: &Crash) -> anyhow::Result<()> {
 }
 
 fn append(name: &'static str, len: usize, count: u64) -> Operation {
-    let history = History::of(2, LARGE).commits(count, len, 2);
+    let history = DataFileFixture::of(2, LARGE).commits(count, len, 2);
     let written = history.clone();
     let before = history.upto(DURABLE).to_vec();
     Operation {
@@ -344,7 +344,7 @@ fn append(name: &'static str, len: usize, count: u64) -> Operation {
 
 /// A promise becomes durable only after everything that was appended before it.
 fn append_and_promise() -> Operation {
-    let history = History::of(2, LARGE).commits(2, LARGE, 2);
+    let history = DataFileFixture::of(2, LARGE).commits(2, LARGE, 2);
     let written = history.clone();
     let before = history.upto(DURABLE).to_vec();
     Operation {
@@ -442,7 +442,7 @@ const HEADER: &str = "packmaster orphan 1\n\n";
 
 /// A divergent tail is kept as an orphan and cut off. Then the common history is appended in its place.
 fn cut_back() -> Operation {
-    let old = History::of(4, LARGE);
+    let old = DataFileFixture::of(4, LARGE);
     let new = old.clone().upto_seq(POINT).epoch(2).commits(1, LARGE, 9);
     let (before, onto) = (old.bytes.clone(), new.clone());
     Operation {

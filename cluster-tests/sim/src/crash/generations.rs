@@ -6,7 +6,7 @@ use std::sync::Arc;
 use anyhow::{Context, bail, ensure};
 use packmaster_core::node::FIRST;
 use packmaster_core::pack::blocks::{BlockHasher, CheckCopyJob, CopyCheckResult};
-use packmaster_core::pack::{BaseBlockHashes, Build, Job, JobOutcome};
+use packmaster_core::pack::{BaseBlockHashes, BuildBaseJob, Job, JobOutcome};
 use packmaster_core::shelf;
 use packmaster_core::shelf::Shelf;
 use packmaster_core::storage::mem::MemDisk;
@@ -15,7 +15,7 @@ use packmaster_core::storage::{Disk, DiskFile};
 use packmaster_core::types::{Generation, Seq};
 
 use super::Operation;
-use super::content::{History, LARGE, put_current, read, start_node, started};
+use super::content::{DataFileFixture, LARGE, put_current, read, start_node, started};
 use super::files::run;
 
 const BUILDING: &str = "building.durus";
@@ -39,14 +39,14 @@ pub fn operations() -> Vec<Operation> {
 
 /// A file of the first generation, and the second generation that follows from it.
 pub(super) struct Generations {
-    pub old: History,
+    pub old: DataFileFixture,
     /// The base of the second generation, and its complete file with the tail.
     base: Vec<u8>,
     pub new: Vec<u8>,
 }
 
 pub(super) fn generations(tail: u64) -> Generations {
-    let old = History::of(F + tail - 1, LARGE);
+    let old = DataFileFixture::of(F + tail - 1, LARGE);
     let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
     put_current(&disk, &old.bytes).expect("write to memory");
     build(&disk).expect("build a base");
@@ -59,7 +59,7 @@ pub(super) fn generations(tail: u64) -> Generations {
 
 fn build(disk: &Arc<dyn Disk>) -> anyhow::Result<()> {
     let (file, to) = (FIRST.to_string(), BUILDING.to_string());
-    let build = Build::new(file, Generation(2), Seq(P), Seq(F), to);
+    let build = BuildBaseJob::new(file, Generation(2), Seq(P), Seq(F), to);
     match Job::Build(build).run(&**disk)? {
         JobOutcome::Built(_) => Ok(()),
         _ => bail!("the build job returned another outcome"),
@@ -68,7 +68,12 @@ fn build(disk: &Arc<dyn Disk>) -> anyhow::Result<()> {
 
 /// Does everything that follows once the base exists under a temporary name. `acked` becomes 1 when the new file is
 /// current, and 2 when the old file is removed.
-fn change(disk: &Arc<dyn Disk>, from: &str, old: &History, acked: &mut u64) -> anyhow::Result<()> {
+fn change(
+    disk: &Arc<dyn Disk>,
+    from: &str,
+    old: &DataFileFixture,
+    acked: &mut u64,
+) -> anyhow::Result<()> {
     let (from, to) = (from.to_string(), SECOND.to_string());
     run(&**disk, vec![DiskTask::Rename { from, to }])?;
     let mut next = match Job::Open(SECOND.to_string()).run(&**disk)? {
@@ -89,7 +94,7 @@ fn change(disk: &Arc<dyn Disk>, from: &str, old: &History, acked: &mut u64) -> a
     Ok(())
 }
 
-fn rechained(next: &mut Shelf, old: &History) -> Vec<u8> {
+fn rechained(next: &mut Shelf, old: &DataFileFixture) -> Vec<u8> {
     let mut tail = Vec::new();
     for seq in F..old.tip().seq.0 {
         let built = shelf::rechain(&next.tip().chain, &old.part(seq, seq + 1));

@@ -13,7 +13,8 @@ use packmaster_core::types::{Generation, Tip};
 
 use super::Operation;
 use super::content::{
-    History, LARGE, expect_prefix, plain_file, put, put_current, read, record, start_node, started,
+    DataFileFixture, LARGE, expect_prefix, plain_file, put, put_current, read, record, start_node,
+    started,
 };
 
 pub fn operations() -> Vec<Operation> {
@@ -41,7 +42,7 @@ fn indexed_seq(disk: &dyn Disk) -> anyhow::Result<u64> {
 
 /// The index is replaced by a newer one. At every point in time the old index or the new one is usable.
 fn brought_forward() -> Operation {
-    let history = History::of(5, LARGE);
+    let history = DataFileFixture::of(5, LARGE);
     let (before, until) = (history.clone(), history.tips[5]);
     Operation {
         name: "index: brought forward",
@@ -62,7 +63,7 @@ fn brought_forward() -> Operation {
 
 /// An interrupted append is cut off, and the index stays.
 fn torn_after() -> Operation {
-    let history = History::of(4, LARGE);
+    let history = DataFileFixture::of(4, LARGE);
     let before = history.clone();
     Operation {
         name: "index: the tail is torn",

@@ -13,13 +13,13 @@ use packmaster_core::types::Chain;
 use sha1::{Digest, Sha1};
 
 use super::Operation;
-use super::content::{History, LARGE, plain_file, put, read};
+use super::content::{DataFileFixture, LARGE, plain_file, put, read};
 use super::generations::{F, generations};
 
 const COPY: &str = "copy.durus";
 
 pub fn operations() -> Vec<Operation> {
-    let old = History::of(3, LARGE);
+    let old = DataFileFixture::of(3, LARGE);
     let more = old.clone().commits(2, LARGE, 1);
     let packed = generations(2);
     let before_pack = packed.old.upto(F).to_vec();

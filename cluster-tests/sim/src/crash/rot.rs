@@ -5,11 +5,11 @@ use std::sync::Arc;
 use anyhow::{bail, ensure};
 use bytes::Bytes;
 use packmaster_core::storage::block_repair::{BlockPatch, RepairOutcome};
-use packmaster_core::storage::task::{CURRENT, DiskTask, TaskDone, perform};
+use packmaster_core::storage::task::{CURRENT, DiskTask, DiskTaskResult, perform};
 use packmaster_core::storage::{CHECK_BLOCK, Disk};
 
 use super::Operation;
-use super::content::{History, LARGE, put_current, read, started};
+use super::content::{DataFileFixture, LARGE, put_current, read, started};
 
 const KEPT: &str = "orphans/rot-g00000001-at-4096-1";
 const HEADER: &str = "packmaster rot 1\n\n";
@@ -30,7 +30,7 @@ fn blocks(bytes: &[u8]) -> Vec<(u64, Bytes)> {
 
 /// At every point in time the file is either known to be damaged, or complete with the old bytes kept beside it.
 fn repair() -> Operation {
-    let history = History::of(7, LARGE);
+    let history = DataFileFixture::of(7, LARGE);
     let mut damaged = history.bytes.clone();
     assert!(damaged.len() > 9000 && damaged.len() < 3 * CHECK_BLOCK as usize, "{}", damaged.len());
     DAMAGED.iter().for_each(|at| damaged[*at] ^= 4);
@@ -50,7 +50,7 @@ fn repair() -> Operation {
             };
             let done = perform(&**disk, vec![(1, DiskTask::Mend(work))]).remove(0).1?;
             ensure!(
-                matches!(done, TaskDone::Mended(RepairOutcome::Done)),
+                matches!(done, DiskTaskResult::Mended(RepairOutcome::Done)),
                 "the repair was not done"
             );
             *acked = 1;

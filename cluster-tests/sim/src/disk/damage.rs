@@ -17,7 +17,7 @@ const REMEMBERED: usize = 24;
 
 /// A part of a node's data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Part {
+pub enum DamageTarget {
     /// The current data file.
     Data,
     /// Any other generation's file, including one that is being fetched.
@@ -69,7 +69,7 @@ impl Image {
     }
 }
 
-pub(super) struct Synced {
+pub(super) struct SyncedWrite {
     number: u64,
     offset: usize,
     data: Vec<u8>,
@@ -78,7 +78,7 @@ pub(super) struct Synced {
 }
 
 pub(super) fn remember(
-    synced: &mut VecDeque<Synced>,
+    synced: &mut VecDeque<SyncedWrite>,
     number: u64,
     offset: usize,
     data: &[u8],
@@ -86,27 +86,27 @@ pub(super) fn remember(
 ) {
     let end = (offset + data.len()).min(durable.len());
     let before = durable.get(offset..end).unwrap_or_default().to_vec();
-    synced.push_back(Synced { number, offset, data: data.to_vec(), before });
+    synced.push_back(SyncedWrite { number, offset, data: data.to_vec(), before });
     if synced.len() > REMEMBERED {
         synced.pop_front();
     }
 }
 
 impl DiskState {
-    fn files_of(&self, part: Part) -> Vec<(String, u64)> {
+    fn files_of(&self, part: DamageTarget) -> Vec<(String, u64)> {
         let current = match self.durable_names.get("current.durus") {
             Some(Entry::Link(target)) => target.as_str(),
             _ => "",
         };
         let is_it = |name: &str| match part {
-            Part::Data => name == current,
-            Part::Other => {
+            DamageTarget::Data => name == current,
+            DamageTarget::Other => {
                 let is_file = name.starts_with('g') || name.starts_with("fetching");
                 name != current && is_file && name.ends_with(".durus")
             }
-            Part::RaftLog => name == "raft-a.log" || name == "raft-b.log",
-            Part::Promise => name == "promise",
-            Part::Table => name.strip_suffix(".crc") == Some(current),
+            DamageTarget::RaftLog => name == "raft-a.log" || name == "raft-b.log",
+            DamageTarget::Promise => name == "promise",
+            DamageTarget::Table => name.strip_suffix(".crc") == Some(current),
         };
         let files = self.durable_names.iter().filter(|(name, _)| is_it(name));
         files
@@ -118,7 +118,7 @@ impl DiskState {
     }
 
     /// Flips a bit on the medium, and returns a description.
-    pub fn rot(&mut self, part: Part, rng: &mut Rng) -> Option<String> {
+    pub fn rot(&mut self, part: DamageTarget, rng: &mut Rng) -> Option<String> {
         let files = self.files_of(part);
         let (name, number) = files.get(rng.index(files.len()))?.clone();
         let inode = self.inodes.get_mut(&number)?;
@@ -139,7 +139,7 @@ impl DiskState {
 
     /// Flips these bits at this offset of the current file on the medium.
     pub fn flip_current(&mut self, at: usize, bits: u8) {
-        for (_, number) in self.files_of(Part::Data) {
+        for (_, number) in self.files_of(DamageTarget::Data) {
             if let Some(inode) = self.inodes.get_mut(&number) {
                 inode.flip(at, bits);
                 self.changed.insert(number);
@@ -148,7 +148,7 @@ impl DiskState {
     }
 
     /// Flips a bit that a running process reads but did not write. With `early`, it is in the first half of the file.
-    pub fn rot_alive(&mut self, part: Part, early: bool, rng: &mut Rng) -> Option<String> {
+    pub fn rot_alive(&mut self, part: DamageTarget, early: bool, rng: &mut Rng) -> Option<String> {
         let files = self.files_of(part);
         let (name, number) = files.get(rng.index(files.len()))?.clone();
         let inode = self.inodes.get_mut(&number)?;
@@ -175,7 +175,7 @@ impl DiskState {
 
     /// Flips a bit under a running process at this offset of the current file, or flips it back.
     pub fn flip_alive(&mut self, at: usize) {
-        for (_, number) in self.files_of(Part::Data) {
+        for (_, number) in self.files_of(DamageTarget::Data) {
             if let Some(inode) = self.inodes.get_mut(&number)
                 && inode.rotten.remove(&at).is_none()
             {
@@ -186,7 +186,7 @@ impl DiskState {
 
     /// Whether the current file has bits that flipped under a running process.
     pub fn is_current_rotten(&self) -> bool {
-        let files = self.files_of(Part::Data);
+        let files = self.files_of(DamageTarget::Data);
         files.iter().any(|(_, number)| self.inodes.get(number).is_some_and(Inode::is_rotten))
     }
 
@@ -197,7 +197,7 @@ impl DiskState {
 
     /// Moves a synced write to a wrong place, as if it had been misdirected.
     pub fn astray_write(&mut self, rng: &mut Rng) -> Option<String> {
-        let promise = self.files_of(Part::Promise);
+        let promise = self.files_of(DamageTarget::Promise);
         let candidates: Vec<usize> = (0..self.synced.len())
             .filter(|index| {
                 let synced = &self.synced[*index];
@@ -214,7 +214,7 @@ impl DiskState {
             })
             .collect();
         let index = *candidates.get(rng.index(candidates.len()))?;
-        let Synced { number, offset, data, before } = self.synced.remove(index)?;
+        let SyncedWrite { number, offset, data, before } = self.synced.remove(index)?;
         let numbers: Vec<u64> = self.inodes.keys().copied().collect();
         let target = if rng.chance(500) { number } else { numbers[rng.index(numbers.len())] };
         let inode = self.inodes.get_mut(&number)?;
@@ -239,7 +239,7 @@ impl DiskState {
         ))
     }
 
-    fn holds(&self, synced: &Synced) -> bool {
+    fn holds(&self, synced: &SyncedWrite) -> bool {
         let inode = self.inodes.get(&synced.number);
         let there = inode
             .and_then(|inode| inode.durable.get(synced.offset..synced.offset + synced.data.len()));

@@ -1,11 +1,11 @@
 //! What a power failure leaves of unsynced data.
 
-use super::{DiskState, FileOp, Loss, SECTOR, apply};
+use super::{DiskState, FileOp, SECTOR, UnsyncedWriteLoss, apply};
 use crate::rng::Rng;
 
 impl DiskState {
     /// The power fails. Unsynced changes may be lost. Returns a description for the trace.
-    pub fn power_fails(&mut self, rng: &mut Rng, loss: Loss) -> String {
+    pub fn power_fails(&mut self, rng: &mut Rng, loss: UnsyncedWriteLoss) -> String {
         let mut lost = 0;
         for (number, inode) in &mut self.inodes {
             if std::mem::take(&mut inode.cached) {
@@ -18,8 +18,8 @@ impl DiskState {
             lost += pending.len();
             let before = inode.durable.clone();
             match loss {
-                Loss::Ordered => keep_first(&mut inode.durable, &pending, rng),
-                Loss::Any => keep_any(&mut inode.durable, &pending, rng),
+                UnsyncedWriteLoss::Ordered => keep_first(&mut inode.durable, &pending, rng),
+                UnsyncedWriteLoss::Any => keep_any(&mut inode.durable, &pending, rng),
             }
             let same = before.iter().zip(&inode.durable).take_while(|(a, b)| a == b).count();
             inode.changed_from = inode.changed_from.min(same as u64);

@@ -9,33 +9,33 @@ use packmaster_core::storage::{Disk, DiskError, DiskFile};
 use super::Medium;
 
 /// A disk layer that injects errors above the verification of reads.
-pub struct Memory {
+pub struct MemoryCorruptionDisk {
     disk: Arc<dyn Disk>,
     medium: Medium,
 }
 
-struct MemoryFile {
+struct MemoryCorruptionFile {
     file: Arc<dyn DiskFile>,
     medium: Medium,
 }
 
-impl Memory {
-    pub fn new(disk: Arc<dyn Disk>, medium: Medium) -> Memory {
-        Memory { disk, medium }
+impl MemoryCorruptionDisk {
+    pub fn new(disk: Arc<dyn Disk>, medium: Medium) -> MemoryCorruptionDisk {
+        MemoryCorruptionDisk { disk, medium }
     }
 }
 
-impl DiskLayer for Memory {
+impl DiskLayer for MemoryCorruptionDisk {
     fn disk(&self) -> &dyn Disk {
         &*self.disk
     }
 
     fn wrap(&self, file: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
-        Arc::new(MemoryFile { file, medium: self.medium.clone() })
+        Arc::new(MemoryCorruptionFile { file, medium: self.medium.clone() })
     }
 }
 
-impl FileLayer for MemoryFile {
+impl FileLayer for MemoryCorruptionFile {
     fn file(&self) -> &dyn DiskFile {
         &*self.file
     }

@@ -9,11 +9,11 @@ const DIRECTORY: &str = "sync the directory";
 
 pub struct WatchedDisk {
     inner: Arc<dyn Disk>,
-    notes: Arc<Notes>,
+    notes: Arc<DiskChangeLog>,
 }
 
 #[derive(Default)]
-struct Notes {
+struct DiskChangeLog {
     changes: Mutex<Vec<String>>,
     /// Empty before `begin`: until then the disk does not lie.
     lies: OnceLock<SkippedSyncs>,
@@ -29,7 +29,7 @@ pub enum SkippedSyncs {
 
 struct WatchedFile {
     inner: Arc<dyn DiskFile>,
-    notes: Arc<Notes>,
+    notes: Arc<DiskChangeLog>,
 }
 
 impl WatchedDisk {
@@ -48,7 +48,7 @@ impl WatchedDisk {
     }
 }
 
-impl Notes {
+impl DiskChangeLog {
     fn lock(&self) -> MutexGuard<'_, Vec<String>> {
         self.changes.lock().unwrap_or_else(PoisonError::into_inner)
     }

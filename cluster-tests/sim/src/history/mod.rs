@@ -34,7 +34,7 @@ pub type Time = u64;
 
 /// What a client's transaction writes into the data of every object that it stores.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Mark {
+pub struct ObjectVersionStamp {
     pub tag: Tag,
     /// Increases by one with each change of the object; 0 if changes of this object are not counted.
     pub count: u64,
@@ -47,7 +47,7 @@ pub struct History<'a> {
     pub order: Vec<Step<'a>>,
     pub sessions: Vec<Session>,
     /// Finds the mark in an object's data.
-    pub mark: fn(&[u8]) -> Option<Mark>,
+    pub mark: fn(&[u8]) -> Option<ObjectVersionStamp>,
     /// Set if an election has dropped this history. Then only what sessions saw is checked, not whether transactions
     /// survived.
     pub abandoned: bool,
@@ -98,13 +98,13 @@ pub struct LocalReads {
 pub struct Event {
     pub asked: Time,
     pub answered: Time,
-    pub what: What,
+    pub what: SessionEventKind,
 }
 
 pub const NEVER: Time = Time::MAX;
 
 #[derive(Clone, Debug)]
-pub enum What {
+pub enum SessionEventKind {
     /// The answer to a sync (the Durus command S).
     Synced {
         invalid: Vec<Oid>,

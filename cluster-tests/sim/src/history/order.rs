@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Commit, History, HistoryStats, Mark, NEVER, Oid, Outcome, Rule, Session, Step, Tag, Time,
-    Violation, What, broken, tag_text,
+    Commit, History, HistoryStats, NEVER, ObjectVersionStamp, Oid, Outcome, Rule, Session,
+    SessionEventKind, Step, Tag, Time, Violation, broken, tag_text,
 };
 use crate::parse::Object;
 
@@ -24,7 +24,7 @@ impl<'a> SentCommits<'a> {
     pub fn collect(sessions: &'a [Session]) -> Result<SentCommits<'a>, Violation> {
         let mut by_tag = BTreeMap::new();
         for event in sessions.iter().flat_map(|session| &session.events) {
-            let What::Commit(commit) = &event.what else { continue };
+            let SessionEventKind::Commit(commit) = &event.what else { continue };
             let answered = match commit.outcome {
                 Outcome::Unknown | Outcome::Alone => NEVER,
                 _ => event.answered,
@@ -116,7 +116,7 @@ pub(super) fn walk(
     sent: &SentCommits<'_>,
     judged: &mut HistoryStats,
 ) -> Result<CommitOrder, Violation> {
-    let mut walk = Walk {
+    let mut walk = CommitOrderChecker {
         history,
         sent,
         past: CommitOrder::default(),
@@ -158,7 +158,7 @@ pub(super) fn walk(
     Ok(walk.past)
 }
 
-struct Walk<'a> {
+struct CommitOrderChecker<'a> {
     history: &'a History<'a>,
     sent: &'a SentCommits<'a>,
     past: CommitOrder,
@@ -168,7 +168,7 @@ struct Walk<'a> {
     last_sent: Option<(Time, Tag)>,
 }
 
-impl<'a> Walk<'a> {
+impl<'a> CommitOrderChecker<'a> {
     fn transaction(&mut self, seq: u64, objects: &'a [(Oid, Object)]) -> Result<(), Violation> {
         if seq <= self.last_seq {
             return broken(Rule::OneOrder, format!("seq {seq} follows seq {}", self.last_seq));
@@ -177,7 +177,7 @@ impl<'a> Walk<'a> {
         if objects.is_empty() {
             return Ok(());
         }
-        let marks: Vec<Option<Mark>> =
+        let marks: Vec<Option<ObjectVersionStamp>> =
             objects.iter().map(|(_, object)| (self.history.mark)(&object.data)).collect();
         let tags: BTreeSet<Tag> = marks.iter().flatten().map(|mark| mark.tag).collect();
         let Some(tag) = tags.first().copied().filter(|_| tags.len() == 1) else {
@@ -253,7 +253,7 @@ impl<'a> Walk<'a> {
         seq: u64,
         tag: &Tag,
         objects: &[(Oid, Object)],
-        marks: &[Option<Mark>],
+        marks: &[Option<ObjectVersionStamp>],
     ) -> Result<(), Violation> {
         for ((oid, _), mark) in objects.iter().zip(marks) {
             let before = self.now.get(oid).and_then(|object| (self.history.mark)(&object.data));

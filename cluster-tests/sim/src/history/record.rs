@@ -9,7 +9,9 @@ use std::path::Path;
 
 use serde::Deserialize;
 
-use super::{Commit, Event, Mark, NEVER, Oid, Outcome, Session, Tag, Time, What};
+use super::{
+    Commit, Event, NEVER, ObjectVersionStamp, Oid, Outcome, Session, SessionEventKind, Tag, Time,
+};
 
 const MARK: &[u8] = b"PMTAG:";
 const TAG_DIGITS: usize = 32;
@@ -17,12 +19,12 @@ const COUNT_DIGITS: usize = 16;
 
 /// Finds the mark that `python/history.py` writes into the data of every cell: a word, the tag, and the count, both in
 /// hexadecimal.
-pub fn mark(data: &[u8]) -> Option<Mark> {
+pub fn mark(data: &[u8]) -> Option<ObjectVersionStamp> {
     let at = data.windows(MARK.len()).position(|window| window == MARK)? + MARK.len();
     let digits = data.get(at..at + TAG_DIGITS + COUNT_DIGITS)?;
     let (tag, count) = digits.split_at(TAG_DIGITS);
     let count = u64::from_str_radix(std::str::from_utf8(count).ok()?, 16).ok()?;
-    Some(Mark { tag: tag_from(std::str::from_utf8(tag).ok()?)?, count })
+    Some(ObjectVersionStamp { tag: tag_from(std::str::from_utf8(tag).ok()?)?, count })
 }
 
 fn tag_from(digits: &str) -> Option<Tag> {
@@ -108,17 +110,21 @@ impl ClientRecords {
                 return;
             }
             Line::Answer { t, outcome } => return self.answer(client, t, outcome),
-            Line::Sync { t, oids } => (t.0, t.1, What::Synced { invalid: oids }),
-            Line::Begin { t, oids } => (t.0, t.1, What::Begun { invalid: oids }),
+            Line::Sync { t, oids } => (t.0, t.1, SessionEventKind::Synced { invalid: oids }),
+            Line::Begin { t, oids } => (t.0, t.1, SessionEventKind::Begun { invalid: oids }),
             Line::Load { t, oid, tag } => {
-                (t.0, t.1, What::Loaded { oid, tag: tag.as_deref().map(tag_of) })
+                (t.0, t.1, SessionEventKind::Loaded { oid, tag: tag.as_deref().map(tag_of) })
             }
-            Line::Invalid { t, oid } => (t.0, t.1, What::Invalid { oid }),
-            Line::Missing { t, oid } => (t.0, t.1, What::Missing { oid }),
+            Line::Invalid { t, oid } => (t.0, t.1, SessionEventKind::Invalid { oid }),
+            Line::Missing { t, oid } => (t.0, t.1, SessionEventKind::Missing { oid }),
             Line::Send { t, tag, reads, writes } => {
                 let reads = reads.iter().map(|(oid, tag)| (*oid, tag_of(tag))).collect();
                 let outcome = Outcome::Unknown;
-                (t, NEVER, What::Commit(Commit { tag: tag_of(&tag), reads, writes, outcome }))
+                (
+                    t,
+                    NEVER,
+                    SessionEventKind::Commit(Commit { tag: tag_of(&tag), reads, writes, outcome }),
+                )
             }
         };
         let session = self.sessions.last_mut().expect("a session was opened");
@@ -128,7 +134,7 @@ impl ClientRecords {
     /// Notes the answer to the transaction that was sent last.
     fn answer(&mut self, client: &str, at: Time, said: RecordedOutcome) {
         let event = self.sessions.last_mut().and_then(|session| session.events.last_mut());
-        let Some(Event { answered, what: What::Commit(commit), .. }) = event else {
+        let Some(Event { answered, what: SessionEventKind::Commit(commit), .. }) = event else {
             panic!("{client} recorded an answer without a transaction");
         };
         *answered = at;
@@ -142,7 +148,9 @@ impl ClientRecords {
     /// The times of all acknowledged commits, sorted.
     pub fn acknowledged(&self) -> Vec<Time> {
         let acked = |event: &Event| match &event.what {
-            What::Commit(commit) if commit.outcome == Outcome::Acknowledged => Some(event.answered),
+            SessionEventKind::Commit(commit) if commit.outcome == Outcome::Acknowledged => {
+                Some(event.answered)
+            }
             _ => None,
         };
         let mut times: Vec<Time> =
@@ -190,7 +198,7 @@ mod tests {
             .events
             .iter()
             .filter_map(|event| match &event.what {
-                What::Commit(commit) => {
+                SessionEventKind::Commit(commit) => {
                     Some((tag_text(&commit.tag), commit.outcome, event.answered))
                 }
                 _ => None,

@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 
 use super::order::{CommitOrder, SentCommits};
 use super::{
-    Commit, Event, HistoryStats, LocalReads, Oid, Outcome, Rule, Session, Tag, Time, Violation,
-    What, broken, tag_text,
+    Commit, Event, HistoryStats, LocalReads, Oid, Outcome, Rule, Session, SessionEventKind, Tag,
+    Time, Violation, broken, tag_text,
 };
 
 /// For each point in time, the newest seq that had been acknowledged to a client.
@@ -28,7 +28,7 @@ struct Timeline(Vec<(Time, u64)>);
 impl Timeline {
     fn new<'a>(sessions: impl Iterator<Item = &'a Session>, past: &CommitOrder) -> Timeline {
         let acknowledged = |event: &Event| match &event.what {
-            What::Commit(commit) if commit.outcome == Outcome::Acknowledged => {
+            SessionEventKind::Commit(commit) if commit.outcome == Outcome::Acknowledged => {
                 Some((event.answered, *past.seqs.get(&commit.tag)?))
             }
             _ => None,
@@ -72,7 +72,7 @@ impl Acknowledgements {
     }
 }
 
-struct View<'a> {
+struct SessionChecker<'a> {
     session: &'a Session,
     past: &'a CommitOrder,
     /// The objects that the client may have in its cache, and the seq of each.
@@ -92,7 +92,7 @@ pub(super) fn check(
     acknowledged: &Acknowledgements,
     judged: &mut HistoryStats,
 ) -> Result<(), Violation> {
-    let mut view = View {
+    let mut view = SessionChecker {
         session,
         past,
         held: BTreeMap::new(),
@@ -104,12 +104,14 @@ pub(super) fn check(
     let mut is_strict = true;
     for event in &session.events {
         is_strict |= match &event.what {
-            What::Invalid { .. } => true,
-            What::Commit(commit) => matches!(commit.outcome, Outcome::Conflict | Outcome::GivenUp),
+            SessionEventKind::Invalid { .. } => true,
+            SessionEventKind::Commit(commit) => {
+                matches!(commit.outcome, Outcome::Conflict | Outcome::GivenUp)
+            }
             _ => false,
         };
         match &event.what {
-            What::Synced { invalid } => {
+            SessionEventKind::Synced { invalid } => {
                 judged.syncs += 1;
                 view.told(invalid);
                 let local_reads = session.local_reads.filter(|_| !is_strict);
@@ -118,21 +120,23 @@ pub(super) fn check(
                 view.looks_again("after a sync")?;
                 view.holds_nothing_taken()?;
             }
-            What::Begun { invalid } => {
+            SessionEventKind::Begun { invalid } => {
                 view.told(invalid);
                 view.looks_again("after C")?;
             }
-            What::Loaded { oid, tag } => {
+            SessionEventKind::Loaded { oid, tag } => {
                 judged.loads += 1;
                 view.loaded(*oid, *tag, event, sent)?;
             }
-            What::Computed { oid, tag } => view.loaded(*oid, Some(*tag), event, sent)?,
-            What::Invalid { .. } => judged.invalid_loads += 1,
-            What::Missing { oid } => {
+            SessionEventKind::Computed { oid, tag } => {
+                view.loaded(*oid, Some(*tag), event, sent)?
+            }
+            SessionEventKind::Invalid { .. } => judged.invalid_loads += 1,
+            SessionEventKind::Missing { oid } => {
                 judged.missing_loads += 1;
                 view.missing(*oid)?;
             }
-            What::Commit(commit)
+            SessionEventKind::Commit(commit)
                 if matches!(commit.outcome, Outcome::Acknowledged | Outcome::Alone) =>
             {
                 // Nothing in the client's cache may have changed unnoticed before its own transaction.
@@ -147,10 +151,10 @@ pub(super) fn check(
                 view.floor = view.floor.max(seq);
                 view.looks_again("after its commit")?;
             }
-            What::Commit(commit) if commit.outcome == Outcome::Conflict => {
+            SessionEventKind::Commit(commit) if commit.outcome == Outcome::Conflict => {
                 judged.needless_conflicts += u64::from(is_needless(commit, event, sent, past));
             }
-            What::Commit(_) => {}
+            SessionEventKind::Commit(_) => {}
         }
     }
     Ok(())
@@ -164,7 +168,7 @@ fn is_needless(commit: &Commit, event: &Event, sent: &SentCommits<'_>, past: &Co
     })
 }
 
-impl View<'_> {
+impl SessionChecker<'_> {
     fn told(&mut self, invalid: &[Oid]) {
         for oid in invalid {
             self.held.remove(oid);

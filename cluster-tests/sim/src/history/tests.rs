@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::{
-    Commit, Event, History, HistoryStats, LocalReads, Mark, NEVER, Oid, Outcome, Rule, Session,
-    Step, Tag, What, check,
+    Commit, Event, History, HistoryStats, LocalReads, NEVER, ObjectVersionStamp, Oid, Outcome,
+    Rule, Session, SessionEventKind, Step, Tag, check,
 };
 use crate::parse::Object;
 
@@ -22,26 +22,30 @@ fn object(of: Tag, count: u8, refs: &[Oid]) -> Object {
     Object { data: [&of[..], &[count]].concat(), refs: refs.to_vec() }
 }
 
-fn mark(data: &[u8]) -> Option<Mark> {
+fn mark(data: &[u8]) -> Option<ObjectVersionStamp> {
     let tag = data.get(..16)?.try_into().ok()?;
-    Some(Mark { tag, count: u64::from(data[16]) })
+    Some(ObjectVersionStamp { tag, count: u64::from(data[16]) })
 }
 
-fn event(asked: u64, answered: u64, what: What) -> Event {
+fn event(asked: u64, answered: u64, what: SessionEventKind) -> Event {
     Event { asked, answered, what }
 }
 
 fn loaded(at: u64, oid: Oid, of: Tag) -> Event {
-    event(at, at + 1, What::Loaded { oid, tag: Some(of) })
+    event(at, at + 1, SessionEventKind::Loaded { oid, tag: Some(of) })
 }
 
 fn synced(at: u64, invalid: &[Oid]) -> Event {
-    event(at, at + 1, What::Synced { invalid: invalid.to_vec() })
+    event(at, at + 1, SessionEventKind::Synced { invalid: invalid.to_vec() })
 }
 
 fn commit(at: u64, answered: u64, of: Tag, reads: &[(Oid, Tag)], outcome: Outcome) -> Event {
     let writes = vec![X];
-    event(at, answered, What::Commit(Commit { tag: of, reads: reads.to_vec(), writes, outcome }))
+    event(
+        at,
+        answered,
+        SessionEventKind::Commit(Commit { tag: of, reads: reads.to_vec(), writes, outcome }),
+    )
 }
 
 /// The root refers to X and Y. Session 0 changes X with tag 1. Then session 1 syncs, sees that, and changes X with tag
@@ -63,7 +67,7 @@ fn initial() -> BTreeMap<Oid, Object> {
 
 fn sample() -> Sample {
     let x = |of, count| vec![(X, object(of, count, &[]))];
-    let begun = |at| event(at, at + 1, What::Begun { invalid: vec![] });
+    let begun = |at| event(at, at + 1, SessionEventKind::Begun { invalid: vec![] });
     Sample {
         transactions: vec![(1, vec![]), (2, x(tag(1), 2)), (3, x(tag(2), 3))],
         packs: vec![],
@@ -116,7 +120,7 @@ impl Sample {
     fn commit(&mut self, session: usize) -> &mut Commit {
         let events = self.sessions[session].iter_mut();
         let found = events.rev().find_map(|event| match &mut event.what {
-            What::Commit(commit) => Some(commit),
+            SessionEventKind::Commit(commit) => Some(commit),
             _ => None,
         });
         found.expect("the session has a commit")
@@ -330,7 +334,7 @@ fn local_reads_may_miss_only_recent_commits_of_other_servers() {
     assert_eq!(judged(&[first.clone(), synced(25, &[])], true), missed);
     assert_eq!(judged(&[synced(25, &[])], false), missed);
     assert_eq!(
-        judged(&[first, event(5, 6, What::Invalid { oid: Y }), synced(25, &[])], false),
+        judged(&[first, event(5, 6, SessionEventKind::Invalid { oid: Y }), synced(25, &[])], false),
         missed
     );
 }
@@ -389,7 +393,7 @@ fn told_of_taken() {
 
 #[test]
 fn not_missing() {
-    let missing = |oid| event(24, 25, What::Missing { oid });
+    let missing = |oid| event(24, 25, SessionEventKind::Missing { oid });
     let there = broken_by(|sample| sample.sessions[1][3] = missing(Y));
     assert_eq!(there, Rule::NotMissing);
     let mut nowhere = sample();

@@ -8,13 +8,13 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::{fs, io};
 
-pub struct Pin {
+pub struct MutantKillingSeed {
     pub seed: u64,
     pub property: String,
 }
 
 /// The pins, by the name of the mutant.
-pub type Pins = BTreeMap<String, Pin>;
+pub type Pins = BTreeMap<String, MutantKillingSeed>;
 
 fn path() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("src/mutants/pins.txt")
@@ -27,7 +27,10 @@ pub fn read() -> Pins {
     let parse = |line: &str| {
         let (name, rest) = line.split_once(' ')?;
         let (seed, property) = rest.split_once(' ')?;
-        Some((name.to_owned(), Pin { seed: seed.parse().ok()?, property: property.to_owned() }))
+        Some((
+            name.to_owned(),
+            MutantKillingSeed { seed: seed.parse().ok()?, property: property.to_owned() },
+        ))
     };
     text.lines().map(|line| parse(line).unwrap_or_else(|| panic!("not a pin: {line}"))).collect()
 }

@@ -32,7 +32,7 @@ const STOPPED: &str = "election stopped: a person must look";
 const RAFT_LOG_RENEWED: &str = "the Raft log is created anew";
 
 /// What a member knew when it left.
-struct OldState {
+struct AbsentMemberView {
     member: usize,
     applied: u64,
     disks: Vec<[u8; 16]>,
@@ -120,7 +120,7 @@ impl World {
         self.let_faults_happen();
     }
 
-    fn send_away(&mut self, member: usize) -> OldState {
+    fn send_away(&mut self, member: usize) -> AbsentMemberView {
         self.trace.line(format_args!("FAULT {} is away for long", name(member)));
         if self.rng.chance(600) {
             self.hosts[member].refused = true;
@@ -134,7 +134,7 @@ impl World {
             self.count("member cut off for long");
         }
         let disks = self.hosts.iter().map(|host| host.disk_uuid).collect();
-        OldState { member, applied: self.ledger.raft_committed(), disks }
+        AbsentMemberView { member, applied: self.ledger.raft_committed(), disks }
     }
 
     fn bring_back(&mut self, member: usize, replaced: &[usize]) {
@@ -184,7 +184,7 @@ impl World {
 
     /// An accuser of 0.2.0 repeats stale claims, and must be ignored. But an accuser that knows a disk unknown to the
     /// cluster is the last trace of a rolled-back history, and must be believed, although its Raft index is as low.
-    fn accuse_as_older_version(&mut self, old: &OldState, node: usize) {
+    fn accuse_as_older_version(&mut self, old: &AbsentMemberView, node: usize) {
         self.begin_calm();
         self.wait_until("the accused node to run", |world| world.is_whole(node));
         self.repeat_claims(old, node);
@@ -193,7 +193,8 @@ impl World {
         }
         let mut disks = old.disks.clone();
         disks[node] = [0xee; 16];
-        let (lost_history, believed) = (OldState { disks, ..*old }, self.trace.said(BELIEVED));
+        let (lost_history, believed) =
+            (AbsentMemberView { disks, ..*old }, self.trace.said(BELIEVED));
         self.ledger.disk_damaged(node, DiskCondition::Damaged);
         let mut has_returned = false;
         for _ in 0..10 {
@@ -223,7 +224,7 @@ impl World {
     }
 
     /// Gives `node` heartbeats in the name of the absent member, for longer than it takes to accept a claim.
-    fn repeat_claims(&mut self, old: &OldState, node: usize) {
+    fn repeat_claims(&mut self, old: &AbsentMemberView, node: usize) {
         let view = |(index, disk): (usize, &[u8; 16])| PeerView {
             node: index as u64 + 1,
             disk_uuid: disk.to_vec().into(),

@@ -4,7 +4,7 @@
 use packmaster_core::node::Input;
 use packmaster_core::pack::{Job, JobStepResult};
 use packmaster_core::storage::DiskError;
-use packmaster_core::storage::task::{DiskTask, TaskDone};
+use packmaster_core::storage::task::{DiskTask, DiskTaskResult};
 
 use super::{Event, World};
 
@@ -79,7 +79,7 @@ impl World {
     pub(super) fn disk_done(
         &mut self,
         node: usize,
-        results: Vec<(u64, Result<TaskDone, DiskError>)>,
+        results: Vec<(u64, Result<DiskTaskResult, DiskError>)>,
     ) {
         self.process(node).disk_busy = false;
         for (task, result) in results {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use packmaster_core::node::Action;
 use packmaster_core::shelf::UncachedReadRequest;
 use packmaster_core::storage::DiskError;
-use packmaster_core::storage::task::TaskDone;
+use packmaster_core::storage::task::DiskTaskResult;
 use packmaster_core::types::ConnId;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::control::PeerMessage;
@@ -36,7 +36,7 @@ pub(super) enum Event {
     DiskDone {
         node: usize,
         life: u64,
-        results: Vec<(u64, Result<TaskDone, DiskError>)>,
+        results: Vec<(u64, Result<DiskTaskResult, DiskError>)>,
     },
     RaftRun {
         node: usize,
@@ -117,7 +117,7 @@ pub(super) enum Event {
         turn: u64,
     },
     Proxy(super::proxies::ProxyEvent),
-    Obstacle(super::obstacles::ObstacleEvent),
+    Obstacle(super::obstacles::PartialLinkFaultEvent),
     CopierTurn {
         copier: usize,
     },

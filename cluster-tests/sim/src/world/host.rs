@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use packmaster_core::node::io::LANES;
 use packmaster_core::node::{Core, Input};
-use packmaster_core::pack::{Job, JobRateLimits, Pace};
+use packmaster_core::pack::{Job, JobRateLimiter, JobRateLimits};
 use packmaster_core::raft::RaftLog;
 use packmaster_core::recorder::Recorder;
 use packmaster_core::storage::task::{DiskTask, DiskTaskExecutor};
@@ -35,7 +35,7 @@ pub(super) struct Process {
     pub(super) performer: DiskTaskExecutor,
     pub(super) records: VecDeque<(u64, RaftRecord)>,
     pub(super) raft_busy: bool,
-    pub(super) jobs: BTreeMap<u64, (Job, Pace)>,
+    pub(super) jobs: BTreeMap<u64, (Job, JobRateLimiter)>,
     /// The rates of these jobs, in bytes per second.
     pub(super) job_rates: JobRateLimits,
     /// The client of each connection.
@@ -130,7 +130,7 @@ pub(super) struct Link {
     pub(super) free: [u64; LANES.len()],
     /// Lanes that are reconnecting.
     pub(super) broken: [bool; LANES.len()],
-    pub(super) obstacle: Option<super::obstacles::Obstacle>,
+    pub(super) obstacle: Option<super::obstacles::PartialLinkFault>,
     /// For each lane that the obstacle has blocked: since when, and the waiting messages.
     pub(super) blocked: [Option<(u64, Vec<MessageInFlight>)>; LANES.len()],
 }

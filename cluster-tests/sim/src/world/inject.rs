@@ -7,7 +7,7 @@ use packmaster_proto::admin::{
 };
 
 use super::{Event, Host, LateMessages, World};
-use crate::disk::{FreeSpace, Image, LostFile, Part};
+use crate::disk::{DamageTarget, FreeSpace, Image, LostFile};
 use crate::faults::Fault;
 use crate::ledger::DiskCondition;
 
@@ -255,7 +255,7 @@ impl World {
         }
         // Two unnoticed corruptions in the last transactions can look like a torn tail, which a node must truncate.
         let in_a_file = match fault {
-            Fault::Rot { part, .. } => matches!(part, Part::Data | Part::Other),
+            Fault::Rot { part, .. } => matches!(part, DamageTarget::Data | DamageTarget::Other),
             Fault::Lose { what, .. } => matches!(what, LostFile::Link | LostFile::Data),
             _ => true,
         };
@@ -298,7 +298,7 @@ impl World {
     }
 
     /// Flips bits in a file of a running node, which must notice them when it reads the file.
-    fn live_rot(&mut self, node: usize, part: Part, bits: u32) -> bool {
+    fn live_rot(&mut self, node: usize, part: DamageTarget, bits: u32) -> bool {
         let host = &self.hosts[node];
         let is_free = host.out.is_none() && !host.damage_unseen && host.process.is_some();
         if !is_free || !self.ledger.has_begun() {

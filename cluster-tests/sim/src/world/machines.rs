@@ -54,17 +54,17 @@ pub(super) fn clients(options: &Options, rng: &mut Rng) -> Vec<Client> {
 }
 
 /// What the core does in one round of steps, and how long that takes.
-pub(super) struct Round {
+pub(super) struct CoreRoundTimer {
     timed: bool,
     pub took_us: u64,
     inputs: u64,
     longest_us: u64,
 }
 
-impl Round {
+impl CoreRoundTimer {
     /// Begins a round, which takes no time unless it is `timed`.
-    pub fn new(timed: bool) -> Round {
-        Round { timed, took_us: 0, inputs: 0, longest_us: 0 }
+    pub fn new(timed: bool) -> CoreRoundTimer {
+        CoreRoundTimer { timed, took_us: 0, inputs: 0, longest_us: 0 }
     }
 
     pub fn step(
@@ -100,7 +100,7 @@ impl Round {
 
 impl World {
     /// Counts rare cases for coverage. `passed` is true if the core's deadline came during this round.
-    pub(super) fn note_round(&mut self, round: &Round, passed: bool) {
+    pub(super) fn note_round(&mut self, round: &CoreRoundTimer, passed: bool) {
         if round.longest_us > BEAT_US {
             self.count("step longer than a beat");
         }

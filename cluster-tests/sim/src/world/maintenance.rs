@@ -13,7 +13,7 @@ use super::{Event, World};
 const STAGE_WITHIN_US: u64 = 60_000_000;
 
 #[derive(Default)]
-pub(super) struct Maintainer {
+pub(super) struct MaintenanceAdminState {
     /// The number of the last status request.
     asked: u64,
     /// The master is killed in the next turn.

@@ -20,7 +20,7 @@ use crate::parse;
 use crate::parse::Kind;
 
 /// The end of a data file.
-struct End {
+struct DataFileEnd {
     generation: u64,
     /// Epoch and seq.
     order: (u64, u64),
@@ -39,7 +39,7 @@ const BLOCK: usize = 4096;
 const TABLE_HEAD: usize = 48;
 const TABLE_BLOCKS: usize = 36;
 
-fn end(bytes: &[u8]) -> Option<End> {
+fn end(bytes: &[u8]) -> Option<DataFileEnd> {
     let (_, seal_at) = parse::base(bytes).ok()?;
     let (seal, mut at) = parse::transaction(bytes, seal_at, None).ok()?;
     let Kind::Seal { generation, .. } = seal.kind else { return None };
@@ -51,7 +51,7 @@ fn end(bytes: &[u8]) -> Option<End> {
         let (tx, end) = parse::transaction(bytes, at, Some(before)).ok()?;
         let (order, proof_at) = ((tx.epoch, tx.seq), at - before.len());
         let (len, repairable) = (bytes.len(), repairable.clone());
-        found = Some(End { generation, order, proof_at, len, repairable, base_end });
+        found = Some(DataFileEnd { generation, order, proof_at, len, repairable, base_end });
         (before, at) = (tx.chain, end);
     }
     found
@@ -92,8 +92,10 @@ impl World {
         if self.options.rot_all {
             return self.damage_all();
         }
-        let ends: Vec<Option<End>> = (0..nodes).map(|node| self.end_of(node)).collect();
-        let Some(ends) = ends.into_iter().collect::<Option<Vec<End>>>() else { return false };
+        let ends: Vec<Option<DataFileEnd>> = (0..nodes).map(|node| self.end_of(node)).collect();
+        let Some(ends) = ends.into_iter().collect::<Option<Vec<DataFileEnd>>>() else {
+            return false;
+        };
         if ends.iter().any(|end| end.generation != ends[0].generation) {
             return false;
         }
@@ -108,8 +110,9 @@ impl World {
         } else {
             "most files damaged, and something may be missing"
         });
-        let in_place =
-            |(end, at): &(&End, &Option<usize>)| at.is_some_and(|at| end.repairable.contains(&at));
+        let in_place = |(end, at): &(&DataFileEnd, &Option<usize>)| {
+            at.is_some_and(|at| end.repairable.contains(&at))
+        };
         if ends.iter().zip(&flips).any(|flip| in_place(&flip)) {
             self.count("most files damaged, and a base is repaired in place");
         }
@@ -121,7 +124,7 @@ impl World {
         true
     }
 
-    fn end_of(&self, node: usize) -> Option<End> {
+    fn end_of(&self, node: usize) -> Option<DataFileEnd> {
         let medium = &self.hosts[node].medium;
         let mut end = end(medium.lock().durable_file("current.durus")?.durable())?;
         let noted = synced::noted(&*medium.mount(), Generation(end.generation)).unwrap_or(0);
@@ -145,7 +148,7 @@ impl World {
 
     /// Chooses the offset of the flipped bit for each node. In half of the runs the nodes that are behind stay
     /// undamaged, so that only damaged files have the newest transactions.
-    fn choose_flips(&mut self, ends: &[End]) -> Vec<Option<usize>> {
+    fn choose_flips(&mut self, ends: &[DataFileEnd]) -> Vec<Option<usize>> {
         let nodes = ends.len();
         let damaged = self.rng.between(nodes as u64 / 2 + 1, nodes as u64) as usize;
         let mut order: Vec<usize> = (0..nodes).collect();
@@ -158,7 +161,7 @@ impl World {
         let unknown = self.rng.chance(200);
         let mut flips = vec![None; nodes];
         for node in order.into_iter().take(damaged.min(nodes - 1)) {
-            let End { proof_at, len, .. } = ends[node];
+            let DataFileEnd { proof_at, len, .. } = ends[node];
             flips[node] = Some(if unknown {
                 proof_at + self.rng.index(len - proof_at)
             } else {
@@ -184,9 +187,10 @@ impl World {
 
 /// Whether a majority of known ends proves that an undamaged file has everything. Of the damaged files, those with the
 /// lowest ends are counted.
-fn is_provable(ends: &[End], flips: &[Option<usize>]) -> bool {
+fn is_provable(ends: &[DataFileEnd], flips: &[Option<usize>]) -> bool {
     let all = || ends.iter().zip(flips);
-    let is_whole = |end: &End, at: &Option<usize>| at.is_none_or(|at| end.repairable.contains(&at));
+    let is_whole =
+        |end: &DataFileEnd, at: &Option<usize>| at.is_none_or(|at| end.repairable.contains(&at));
     let whole: Vec<_> =
         all().filter(|(end, at)| is_whole(end, at)).map(|(end, _)| end.order).collect();
     let mut bounds: Vec<_> = all()

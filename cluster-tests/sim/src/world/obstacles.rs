@@ -14,7 +14,7 @@ const GIVES_UP_US: u64 = 5_000_000;
 
 /// What is wrong with the connections from one node to another.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Obstacle {
+pub(super) enum PartialLinkFault {
     /// A long message does not pass, and blocks its connection. A new connection works until the next long message.
     Mtu,
     /// The connections of this lane carry nothing, while the other lanes work.
@@ -25,18 +25,18 @@ pub(super) enum Obstacle {
     OneWay,
 }
 
-impl Obstacle {
+impl PartialLinkFault {
     pub(super) fn name(self) -> &'static str {
         match self {
-            Obstacle::Mtu => "long messages are lost",
-            Obstacle::Lane(_) => "one lane stalls",
-            Obstacle::Unusable => "connections are unusable",
-            Obstacle::OneWay => "connections work in one direction",
+            PartialLinkFault::Mtu => "long messages are lost",
+            PartialLinkFault::Lane(_) => "one lane stalls",
+            PartialLinkFault::Unusable => "connections are unusable",
+            PartialLinkFault::OneWay => "connections work in one direction",
         }
     }
 }
 
-pub(super) enum ObstacleEvent {
+pub(super) enum PartialLinkFaultEvent {
     /// The next random obstacle.
     Next,
     Remove(Vec<(usize, usize)>),
@@ -49,14 +49,14 @@ pub(super) enum ObstacleEvent {
 }
 
 impl World {
-    pub(super) fn on_obstacle_event(&mut self, event: ObstacleEvent) {
+    pub(super) fn on_obstacle_event(&mut self, event: PartialLinkFaultEvent) {
         match event {
-            ObstacleEvent::Next if self.mending => {}
-            ObstacleEvent::Next => self.random_obstacle(),
-            ObstacleEvent::Remove(ways) => {
+            PartialLinkFaultEvent::Next if self.mending => {}
+            PartialLinkFaultEvent::Next => self.random_obstacle(),
+            PartialLinkFaultEvent::Remove(ways) => {
                 ways.into_iter().for_each(|way| self.remove_obstacle(way))
             }
-            ObstacleEvent::GiveUp { way: (from, to), lane, since } => {
+            PartialLinkFaultEvent::GiveUp { way: (from, to), lane, since } => {
                 let link = self.link(from, to);
                 if link.blocked[lane].take_if(|(at, _)| *at == since).is_some() {
                     let era = link.era;
@@ -66,10 +66,16 @@ impl World {
         }
     }
 
-    pub(super) fn any_obstacle(&mut self) -> Obstacle {
-        let lanes = [Lane::Live, Lane::Requests].map(Obstacle::Lane);
-        [Obstacle::Mtu, Obstacle::Mtu, lanes[0], lanes[1], Obstacle::Unusable, Obstacle::OneWay]
-            [self.rng.index(6)]
+    pub(super) fn any_obstacle(&mut self) -> PartialLinkFault {
+        let lanes = [Lane::Live, Lane::Requests].map(PartialLinkFault::Lane);
+        [
+            PartialLinkFault::Mtu,
+            PartialLinkFault::Mtu,
+            lanes[0],
+            lanes[1],
+            PartialLinkFault::Unusable,
+            PartialLinkFault::OneWay,
+        ][self.rng.index(6)]
     }
 
     /// The directions between `node` and each of `others` that get this obstacle: to the node, from it, or both.
@@ -77,10 +83,10 @@ impl World {
         &mut self,
         node: usize,
         others: &[usize],
-        obstacle: Obstacle,
+        obstacle: PartialLinkFault,
     ) -> Vec<(usize, usize)> {
         let directions = match obstacle {
-            Obstacle::OneWay => 0..1,
+            PartialLinkFault::OneWay => 0..1,
             _ => [0..1, 1..2, 0..2][self.rng.index(3)].clone(),
         };
         others
@@ -96,25 +102,25 @@ impl World {
             (0..self.hosts.len()).filter(|other| *other != node && self.rng.chance(850)),
         );
         let obstacle = if self.rng.chance(150) {
-            Obstacle::Lane([Lane::Control, Lane::Bulk][self.rng.index(2)])
+            PartialLinkFault::Lane([Lane::Control, Lane::Bulk][self.rng.index(2)])
         } else {
             self.any_obstacle()
         };
         let ways = self.ways_around(node, &others, obstacle);
         let lasts_us = self.rng.between(500_000, 7_000_000);
         self.obstruct(&ways, obstacle);
-        self.at(lasts_us, Event::Obstacle(ObstacleEvent::Remove(ways)));
+        self.at(lasts_us, Event::Obstacle(PartialLinkFaultEvent::Remove(ways)));
         let pause_us = self.rng.below(2_000_000);
-        self.at(lasts_us + pause_us, Event::Obstacle(ObstacleEvent::Next));
+        self.at(lasts_us + pause_us, Event::Obstacle(PartialLinkFaultEvent::Next));
     }
 
-    pub(super) fn obstruct(&mut self, ways: &[(usize, usize)], obstacle: Obstacle) {
+    pub(super) fn obstruct(&mut self, ways: &[(usize, usize)], obstacle: PartialLinkFault) {
         self.trace.line(format_args!("FAULT {obstacle:?} on {ways:?}"));
         World::add(&mut self.faults, obstacle.name(), 1);
         for &(from, to) in ways {
             let link = self.link(from, to);
             link.obstacle = Some(obstacle);
-            if obstacle == Obstacle::OneWay {
+            if obstacle == PartialLinkFault::OneWay {
                 link.cut = true;
                 let era = link.era;
                 self.at(GIVES_UP_US, Event::LinkLost { from, to, era });
@@ -132,8 +138,8 @@ impl World {
             .flat_map(|(_, flights)| flights)
             .for_each(|flight| self.fly(flight));
         match obstacle {
-            Some(Obstacle::OneWay) => self.uncut((from, to)),
-            Some(Obstacle::Unusable) => self.lane_again(from, to, era, Lane::Live as usize),
+            Some(PartialLinkFault::OneWay) => self.uncut((from, to)),
+            Some(PartialLinkFault::Unusable) => self.lane_again(from, to, era, Lane::Live as usize),
             _ => {}
         }
     }
@@ -144,17 +150,18 @@ impl World {
         let Some(obstacle) = self.link(way.0, way.1).obstacle else { return Some(flight) };
         let lane = lane(&flight.message, self.small_commit_max);
         let blocks = match obstacle {
-            Obstacle::Mtu => flight.message.encoded_len() > MTU_BYTES,
-            Obstacle::Lane(stalled) => lane == stalled,
-            Obstacle::Unusable if lane != Lane::Control => return None,
-            Obstacle::Unusable | Obstacle::OneWay => false,
+            PartialLinkFault::Mtu => flight.message.encoded_len() > MTU_BYTES,
+            PartialLinkFault::Lane(stalled) => lane == stalled,
+            PartialLinkFault::Unusable if lane != Lane::Control => return None,
+            PartialLinkFault::Unusable | PartialLinkFault::OneWay => false,
         };
         match &mut self.link(way.0, way.1).blocked[lane as usize] {
             Some((_, flights)) => flights.push(flight),
             None if !blocks => return Some(flight),
             blocked => {
                 *blocked = Some((now, vec![flight]));
-                let give_up = ObstacleEvent::GiveUp { way, lane: lane as usize, since: now };
+                let give_up =
+                    PartialLinkFaultEvent::GiveUp { way, lane: lane as usize, since: now };
                 self.at(GIVES_UP_US, Event::Obstacle(give_up));
             }
         }

@@ -17,9 +17,9 @@ use packmaster_core::storage::{Disk, synced};
 use packmaster_core::types::{BootId, NodeId, Now};
 
 use super::{Event, Host, Process, World};
-use crate::disk::Memory;
+use crate::disk::MemoryCorruptionDisk;
 use crate::ledger::DiskCondition;
-use crate::physics::{LARGE_BYTES, Physics, SCALE};
+use crate::physics::{LARGE_BYTES, SCALE, ThroughputLimits};
 
 const CLUSTER: &str = "simulated";
 /// What a node logs at its start if both copies of its Raft log are lost.
@@ -45,13 +45,14 @@ impl World {
         self.hosts[node].book = listed.into_iter().filter(|peer| *peer != node).collect();
         let medium = self.hosts[node].medium.clone();
         let disk = self.scripted_disk(medium.mount());
-        // The production code also verifies every read. `Memory` adds errors above that.
+        // The production code also verifies every read. `MemoryCorruptionDisk` adds errors above that.
         let checked = Arc::new(CheckedDisk::new(disk));
-        let disk: Arc<dyn Disk> = recorded(Arc::new(Memory::new(checked.clone(), medium)));
+        let disk: Arc<dyn Disk> =
+            recorded(Arc::new(MemoryCorruptionDisk::new(checked.clone(), medium)));
         self.hosts[node].checked = Some(checked);
         self.hosts[node].disk = Some(disk.clone());
         let usual = match self.options.physics {
-            Some(_) => Physics::limits(Limits::default()),
+            Some(_) => ThroughputLimits::limits(Limits::default()),
             None => Limits {
                 wait_max_ms: self.options.wait_max_ms,
                 command_max_ms: 4000,

@@ -9,10 +9,10 @@ use packmaster_core::delays::STALL_MS_MAX;
 use packmaster_proto::control::{Beat, Lane};
 
 use super::World;
-use super::obstacles::Obstacle;
+use super::obstacles::PartialLinkFault;
 use crate::client::Client;
 use crate::faults::Fault;
-use crate::options::Hindrance;
+use crate::options::StallScenario;
 
 /// Time within which commits must resume and the status must show a stall, in microseconds.
 const BOUND_US: u64 = 5_000_000;
@@ -44,13 +44,13 @@ impl World {
         }
         let master = self.healthy_master();
         match hindrance {
-            Hindrance::Master => self.obstruct_master(master),
-            Hindrance::IdleMaster => (0..4).for_each(|_| self.obstruct_idle_master()),
-            Hindrance::Slave => self.obstruct_slave(master),
-            Hindrance::Everybody => self.obstruct_everybody(master),
-            Hindrance::LocalMaster => self.obstruct_local_master(master),
-            Hindrance::SlowLine => self.slow_down(master),
-            Hindrance::Pauses => self.pause_during_pack(),
+            StallScenario::Master => self.obstruct_master(master),
+            StallScenario::IdleMaster => (0..4).for_each(|_| self.obstruct_idle_master()),
+            StallScenario::Slave => self.obstruct_slave(master),
+            StallScenario::Everybody => self.obstruct_everybody(master),
+            StallScenario::LocalMaster => self.obstruct_local_master(master),
+            StallScenario::SlowLine => self.slow_down(master),
+            StallScenario::Pauses => self.pause_during_pack(),
         }
         self.make_well();
         self.check_liveness_with(7200);
@@ -176,7 +176,7 @@ impl World {
     /// Checks that an idle, stalled master is replaced, so the next client need not wait. Then heals all links.
     fn obstruct_idle_master(&mut self) {
         let master = self.healthy_master();
-        let obstacle = [Obstacle::OneWay, Obstacle::Unusable][self.rng.index(2)];
+        let obstacle = [PartialLinkFault::OneWay, PartialLinkFault::Unusable][self.rng.index(2)];
         let ways = self.ways_around(master, &self.others_than(master), obstacle);
         self.obstruct(&ways, obstacle);
         assert!(
@@ -211,7 +211,7 @@ impl World {
         let writers = self.start_writers();
         let ways = (0..self.hosts.len())
             .flat_map(|from| self.others_than(from).into_iter().map(move |to| (from, to)));
-        self.obstruct(&Vec::from_iter(ways), Obstacle::Mtu);
+        self.obstruct(&Vec::from_iter(ways), PartialLinkFault::Mtu);
         self.write_until(&writers, BOUND_US + WATCHED_US, |_| false);
         assert!(
             self.stall_elections() == 0,
@@ -235,7 +235,7 @@ impl World {
         let writers = self.start_writers();
         let ways =
             Vec::from_iter(self.others_than(master).into_iter().map(|other| (master, other)));
-        self.obstruct(&ways, Obstacle::Lane(Lane::Live));
+        self.obstruct(&ways, PartialLinkFault::Lane(Lane::Live));
         self.write_until(&writers, BOUND_US + WATCHED_US, |_| false);
         assert!(
             self.stall_elections() == 0 && self.commits_within(&writers, &[master], BOUND_US),

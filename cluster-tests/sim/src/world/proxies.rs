@@ -31,7 +31,7 @@ const PART_US: u64 = 50_000;
 pub(super) struct Proxies {
     /// The process of each proxy. `None` while the proxy is down.
     all: Vec<Option<ProxyProcess>>,
-    wires: BTreeMap<LinkId, Wire>,
+    wires: BTreeMap<LinkId, SimulatedProxyLink>,
     /// The counter from which links and processes get their numbers.
     made: u64,
     /// The ids for which a ProxyForgotten was proposed.
@@ -58,7 +58,7 @@ struct ProxyProcess {
     links: BTreeMap<usize, LinkId>,
 }
 
-struct Wire {
+struct SimulatedProxyLink {
     proxy: (usize, u64),
     node: (usize, u64),
     /// Nothing that is sent now arrives before this time, by `Direction`.
@@ -149,7 +149,7 @@ impl World {
             }
             self.proxies.made += 1;
             let (link, life) = (LinkId(self.proxies.made), self.running(proxy).life);
-            let wire = Wire {
+            let wire = SimulatedProxyLink {
                 proxy: (proxy, life),
                 node: (node, self.hosts[node].life),
                 free: [0; 2],
@@ -476,7 +476,8 @@ impl World {
     // ---- links ----
 
     pub(super) fn send_on_link(&mut self, link: LinkId, way: Direction, message: Box<LinkMessage>) {
-        let Wire { proxy: (proxy, _), node: (node, _), .. } = self.proxies.wires[&link];
+        let SimulatedProxyLink { proxy: (proxy, _), node: (node, _), .. } =
+            self.proxies.wires[&link];
         self.note_confirmation(link, node, &message);
         if !matches!(message.kind, Some(Kind::Ping(_) | Kind::Pong(_))) {
             if self.options.echo {
@@ -563,7 +564,8 @@ impl World {
     }
 
     fn arrive_on_link(&mut self, link: LinkId, way: Direction, message: Option<Box<LinkMessage>>) {
-        let Wire { proxy: (proxy, life), node: (node, node_life), .. } = self.proxies.wires[&link];
+        let SimulatedProxyLink { proxy: (proxy, life), node: (node, node_life), .. } =
+            self.proxies.wires[&link];
         let (ends, node_lives) = (message.is_none(), self.hosts[node].life == node_life);
         let input =
             message.map_or(Input::LinkClosed { link }, |message| Input::Link { link, message });

@@ -24,7 +24,7 @@ const AHEAD_US_MAX: u64 = 11_000_000;
 const REPLACED_WITHIN_US: u64 = 10_000_000;
 
 #[derive(Default)]
-pub(super) struct Restorer {
+pub(super) struct RestoreAndArchiveState {
     /// The last answer of each node.
     orders: BTreeMap<usize, ArchiveOrders>,
     /// The newest generation that the archive has.
@@ -133,7 +133,8 @@ impl World {
             return;
         }
         let was_short = self.hosts[node].medium.lock().was_short();
-        let Restorer { orders, archived, is_limited, is_stalled, needed, .. } = &mut self.restorer;
+        let RestoreAndArchiveState { orders, archived, is_limited, is_stalled, needed, .. } =
+            &mut self.restorer;
         let orders = orders.get(&node).filter(|orders| !orders.url.is_empty());
         let current = self.ledger.current(node).map_or(0, |(generation, _)| generation);
         match self.ledger.seals_on(node) {

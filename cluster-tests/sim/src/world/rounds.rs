@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use packmaster_core::node::{Action, Input, PollTiming};
-use packmaster_core::pack::Pace;
+use packmaster_core::pack::JobRateLimiter;
 use packmaster_core::replication::quorum::Durability;
 use packmaster_proto::admin;
 use packmaster_proto::admin::Outcome;
 use packmaster_proto::admin::admin_request::Verb;
 
-use super::machines::Round;
+use super::machines::CoreRoundTimer;
 use super::proxies::Direction;
 use super::words::describe;
 use super::{Event, World, copies};
@@ -56,7 +56,7 @@ impl World {
         let now = self.now;
         let clocks = self.hosts[node].clocks;
         let trace = self.trace.clone();
-        let mut round = Round::new(self.options.physics.is_some());
+        let mut round = CoreRoundTimer::new(self.options.physics.is_some());
         let process = self.hosts[node].process.as_mut().expect("checked above");
         if process.wake_at != Some(now) {
             return;
@@ -228,7 +228,7 @@ impl World {
                 self.at(after, Event::RaftLook { node, life });
             }
             Action::Job { job, work } => {
-                self.process(node).jobs.insert(job, (work, Pace::default()));
+                self.process(node).jobs.insert(job, (work, JobRateLimiter::default()));
                 let after = self.rng.delay(100, 20_000);
                 self.at(after, Event::JobStep { node, life, job });
             }

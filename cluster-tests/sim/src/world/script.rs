@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 pub use ahead::{LONGER_FORK, TOLD_AHEAD};
 pub use five::{FAR_COMMIT, LATE_ACK};
-pub use forks::{APPEND_AT_CUT, Act, CUT_ID, LATE_CUT, LOADED_ALONE, SHOWN_ALONE};
+pub use forks::{APPEND_AT_CUT, CUT_ID, LATE_CUT, LOADED_ALONE, SHOWN_ALONE, ScenarioSpecificStep};
 pub use held::{LATE_SEAL, LOST_ELSEWHERE, MessageKind};
 pub use lacking::{ELECTED_BEHIND, FILE_IS_LOST, LOG_IS_LOST, POWER_FAILS_IN_RAFT};
 pub use outdated::{OUTDATED, OUTDATED_RESTARTS};
@@ -30,7 +30,7 @@ use packmaster_core::datadir::import;
 use packmaster_core::delays::ANNOUNCE_US;
 use packmaster_core::node::FIRST;
 use packmaster_core::shelf;
-use packmaster_core::shelf::{Kind, Shelf, TxMeta};
+use packmaster_core::shelf::{Shelf, TransactionKind, TxMeta};
 use packmaster_core::storage::Disk;
 use packmaster_core::storage::mem::MemDisk;
 use packmaster_core::types::{CommitId, Epoch, Tip};
@@ -58,7 +58,7 @@ const REST_US: u64 = 500_000;
 const FOR_NOW_US: u64 = 1 << 40;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Who {
+pub enum ScriptTargetNode {
     Master,
     /// The lowest node that is not master.
     Slave,
@@ -77,8 +77,8 @@ pub enum Step {
     Busy(u64),
     /// The clients leave.
     Rest,
-    CutOff(Who),
-    Down(Who),
+    CutOff(ScriptTargetNode),
+    Down(ScriptTargetNode),
     /// The node that was cut off or is down returns.
     Back,
     Pack,
@@ -117,8 +117,8 @@ pub enum Step {
     CancelPack,
     /// Waits until the master takes part in a pack.
     Packing,
-    /// One of the further steps that `Act` defines, such as those for a history that is cut off.
-    Fork(Act),
+    /// One of the further steps that `ScenarioSpecificStep` defines, such as those for a history that is cut off.
+    Fork(ScenarioSpecificStep),
 }
 
 pub struct Script {
@@ -139,7 +139,7 @@ pub struct CrashAt {
 
 /// The state of a scripted run.
 #[derive(Default)]
-pub(super) struct Run {
+pub(super) struct ScriptRunState {
     armed: bool,
     /// Number of changes on each node's disk.
     changes: Vec<u32>,
@@ -156,14 +156,14 @@ pub(super) struct Run {
     /// Disks that will lie about syncs once the script is armed.
     liars: Vec<Arc<WatchedDisk>>,
     holding: held::HeldMessages,
-    forks: forks::Forks,
+    forks: forks::ForkScriptState,
 }
 
 /// In scripts that wait for it, Raft logs are rewritten after this many entries.
 pub const COMPACT_EVERY: u64 = 48;
 
 /// The result of a scripted run.
-pub struct Scripted {
+pub struct ScriptRunResult {
     pub violation: Option<String>,
     /// Number of changes on each node's disk while the script was armed.
     pub changes: Vec<u32>,
@@ -173,38 +173,38 @@ pub struct Scripted {
     trace: Trace,
 }
 
-impl Scripted {
+impl ScriptRunResult {
     pub fn tail(&self, lines: usize) -> String {
         self.trace.last(lines).join("\n")
     }
 }
 
 /// Runs a script. Never panics because of the cluster.
-pub fn run(script: &Script, seed: u64, crash: Option<CrashAt>) -> Scripted {
+pub fn run(script: &Script, seed: u64, crash: Option<CrashAt>) -> ScriptRunResult {
     run_on(script, seed, crash, false)
 }
 
 /// Runs a script on disks that report every sync as done, but sync no file after `Arm`.
-pub fn run_on_disks_that_lie(script: &Script, seed: u64) -> Scripted {
+pub fn run_on_disks_that_lie(script: &Script, seed: u64) -> ScriptRunResult {
     run_on(script, seed, None, true)
 }
 
-fn run_on(script: &Script, seed: u64, crash: Option<CrashAt>, lying: bool) -> Scripted {
+fn run_on(script: &Script, seed: u64, crash: Option<CrashAt>, lying: bool) -> ScriptRunResult {
     let trace = Trace::new(std::env::var("SIM_ECHO").is_ok());
     let begins = |act| script.steps.first() == Some(&Step::Fork(act));
-    let nodes = if begins(Act::Five) { 5 } else { 3 };
+    let nodes = if begins(ScenarioSpecificStep::Five) { 5 } else { 3 };
     // The default compaction interval would take most of the time of these runs.
     let compact_every = script.steps.contains(&Step::Compacted).then_some(COMPACT_EVERY);
-    let spares = usize::from(begins(Act::MembersChange));
+    let spares = usize::from(begins(ScenarioSpecificStep::MembersChange));
     let usual = Options::default();
     let options = Options { nodes, spares, clients: nodes, faults: false, compact_every, ..usual };
     let mut world = World::new(seed, &options, trace.clone());
     world.keep_generations = 1;
-    world.never_master = begins(Act::OneNever).then_some(stopped::NEVER);
+    world.never_master = begins(ScenarioSpecificStep::OneNever).then_some(stopped::NEVER);
     // The base then has a few blocks, so that there is a crash before each of them.
     world.block_bytes = 1024;
     let changes = vec![0; nodes + spares];
-    world.script = Some(Run { changes, crash, lying, ..Run::default() });
+    world.script = Some(ScriptRunState { changes, crash, lying, ..ScriptRunState::default() });
     let result = catch_unwind(AssertUnwindSafe(|| world.run_script(script)));
     let violation = result.err().map(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
@@ -216,11 +216,11 @@ fn run_on(script: &Script, seed: u64, crash: Option<CrashAt>, lying: bool) -> Sc
     let report = world.report(seed, violation);
     let (violation, mut counts) = (report.violation, report.sometimes);
     counts.insert("commit acknowledged", report.commits);
-    Scripted { violation, changes: run.changes, crashed, counts, trace }
+    ScriptRunResult { violation, changes: run.changes, crashed, counts, trace }
 }
 
 impl World {
-    fn script(&mut self) -> &mut Run {
+    fn script(&mut self) -> &mut ScriptRunState {
         self.script.as_mut().expect("the run has a script")
     }
 
@@ -304,7 +304,7 @@ impl World {
             }),
             Step::ForgetFirst => self.forget_first(),
             Step::Promote => {
-                let to = self.who(Who::Slave);
+                let to = self.who(ScriptTargetNode::Slave);
                 let by = self.somebody();
                 let node = format!("n{}", to + 1);
                 self.ask(by, Verb::Promote(Promote { node, ..Promote::default() }));
@@ -383,11 +383,11 @@ impl World {
         self.wait_for(REST_US, at_rest);
     }
 
-    fn who(&self, who: Who) -> usize {
+    fn who(&self, who: ScriptTargetNode) -> usize {
         let master = self.ledger.master().unwrap_or(0);
         match who {
-            Who::Master => master,
-            Who::Slave => usize::from(master == 0),
+            ScriptTargetNode::Master => master,
+            ScriptTargetNode::Slave => usize::from(master == 0),
         }
     }
 
@@ -397,7 +397,7 @@ impl World {
         self.cut((other, node), FOR_NOW_US);
     }
 
-    fn goes_away(&mut self, who: Who) -> usize {
+    fn goes_away(&mut self, who: ScriptTargetNode) -> usize {
         let node = self.who(who);
         self.script().away = Some(node);
         node
@@ -530,7 +530,7 @@ pub(super) fn file_of_a_cluster(width: u64, epochs: &[u64]) -> Vec<u8> {
     shelf::adopt(&*disk, NAME).expect("adopt a plain file");
     let mut tip = Shelf::open(&*disk, NAME).expect("open an adopted file").shelf.tip();
     for &epoch in epochs {
-        let (kind, epoch) = (Kind::EpochStart, Epoch(epoch));
+        let (kind, epoch) = (TransactionKind::EpochStart, Epoch(epoch));
         let commit_id = CommitId::NONE;
         let meta = TxMeta { kind, epoch, seq: tip.seq.next(), time_us: 0, commit_id };
         let built = shelf::build(&tip.chain, &meta, &[]);

@@ -15,7 +15,7 @@ use packmaster_proto::admin::{AdminReply, Status};
 use serde_json::Value;
 
 use super::World;
-use crate::disk::{Entry, Loss, LostFile, Part};
+use crate::disk::{DamageTarget, Entry, LostFile, UnsyncedWriteLoss};
 use crate::faults::Fault;
 use crate::ledger::DiskCondition;
 use crate::parse;
@@ -33,7 +33,7 @@ const WAYS_ON: [&str; 3] = ["shelf repair", "--accept-loss", "ctl rescue show"];
 
 /// What the checks of this module remember.
 #[derive(Default)]
-pub(super) struct Soundness {
+pub(super) struct DamageRecoveryCheckState {
     /// Files were damaged, and enough of them can be reconstructed.
     is_enough: bool,
     /// For each node with a damaged file, the last bytes of that file.
@@ -44,7 +44,7 @@ pub(super) struct Soundness {
 }
 
 /// A data file before the damage, and the damage.
-pub(super) struct DataFile {
+pub(super) struct DataFileWithBitFlips {
     bytes: Vec<u8>,
     /// The ranges that one hash each covers: the base with its seal, and then each complete transaction.
     units: Vec<Range<usize>>,
@@ -53,8 +53,8 @@ pub(super) struct DataFile {
     pub(super) flips: BTreeMap<usize, u8>,
 }
 
-impl DataFile {
-    fn parse(bytes: &[u8]) -> Option<DataFile> {
+impl DataFileWithBitFlips {
+    fn parse(bytes: &[u8]) -> Option<DataFileWithBitFlips> {
         let (_, seal_at) = parse::base(bytes).ok()?;
         let (mut tx, mut at) = parse::transaction(bytes, seal_at, None).ok()?;
         let mut units = Vec::new();
@@ -63,17 +63,17 @@ impl DataFile {
             units.push(at..end);
             (tx, at) = (next, end);
         }
-        Some(DataFile { bytes: bytes.to_vec(), units, seal_at, flips: BTreeMap::new() })
+        Some(DataFileWithBitFlips { bytes: bytes.to_vec(), units, seal_at, flips: BTreeMap::new() })
     }
 
     fn last(&self) -> Range<usize> {
         self.units.last().expect("the base is a unit").clone()
     }
 
-    fn is_restorable(&self, all: &[DataFile]) -> bool {
+    fn is_restorable(&self, all: &[DataFileWithBitFlips]) -> bool {
         self.flips.iter().all(|(at, bits)| {
             let Some(unit) = self.units.iter().find(|unit| unit.contains(at)) else { return false };
-            let is_sound = |other: &DataFile| {
+            let is_sound = |other: &DataFileWithBitFlips| {
                 other.bytes.get(..unit.end) == Some(&self.bytes[..unit.end])
                     && !other.flips.contains_key(at)
             };
@@ -90,11 +90,13 @@ fn has_master(world: &mut World) -> bool {
 
 impl World {
     /// The current files of the nodes that keep the data. None if one of them has no valid base.
-    pub(super) fn data_files(&self) -> Option<Vec<DataFile>> {
+    pub(super) fn data_files(&self) -> Option<Vec<DataFileWithBitFlips>> {
         let hosts = self.hosts.iter().take(self.hosts.len() - usize::from(self.options.witness));
         hosts
             .map(|host| {
-                DataFile::parse(host.medium.lock().durable_file("current.durus")?.durable())
+                DataFileWithBitFlips::parse(
+                    host.medium.lock().durable_file("current.durus")?.durable(),
+                )
             })
             .collect()
     }
@@ -102,10 +104,11 @@ impl World {
     /// Damages the files of all nodes, which are down. Returns false if that is not possible now.
     pub(super) fn damage_all(&mut self) -> bool {
         let Some(mut files) = self.data_files() else { return false };
-        let base = |file: &DataFile| file.bytes[file.units[0].clone()].to_vec();
+        let base = |file: &DataFileWithBitFlips| file.bytes[file.units[0].clone()].to_vec();
         // A hole in unsynced data is further damage, and no other file need have these bytes intact.
-        let may_have_hole =
-            |file: &DataFile| file.last().end < file.bytes.len() && matches!(self.loss, Loss::Any);
+        let may_have_hole = |file: &DataFileWithBitFlips| {
+            file.last().end < file.bytes.len() && matches!(self.loss, UnsyncedWriteLoss::Any)
+        };
         if files.iter().any(|file| base(file) != base(&files[0]) || may_have_hole(file)) {
             return false;
         }
@@ -133,7 +136,12 @@ impl World {
     }
 
     /// Chooses an offset to damage. `before` is the previous offset, in any file. With `is_common`, it is reused.
-    fn choose_place(&mut self, file: &DataFile, before: Option<usize>, is_common: bool) -> usize {
+    fn choose_place(
+        &mut self,
+        file: &DataFileWithBitFlips,
+        before: Option<usize>,
+        is_common: bool,
+    ) -> usize {
         let (last, seal_end) = (file.last(), file.units[0].end);
         let before = before.filter(|at| *at < last.end);
         let any = file.units[self.rng.index(file.units.len())].start;
@@ -152,7 +160,7 @@ impl World {
     }
 
     /// Applies the chosen bit flips to the disks.
-    pub(super) fn spoil(&mut self, files: &[DataFile]) {
+    pub(super) fn spoil(&mut self, files: &[DataFileWithBitFlips]) {
         self.soundness.ends.clear();
         for (node, file) in files.iter().enumerate().filter(|(_, file)| !file.flips.is_empty()) {
             self.ledger.disk_damaged(node, DiskCondition::Damaged);
@@ -175,7 +183,7 @@ impl World {
     }
 
     /// Whether the voters whose files can be reconstructed suffice to elect a master.
-    pub(super) fn are_enough_restorable(&self, files: &[DataFile]) -> bool {
+    pub(super) fn are_enough_restorable(&self, files: &[DataFileWithBitFlips]) -> bool {
         let restorable: Vec<usize> =
             (0..files.len()).filter(|node| files[*node].is_restorable(files)).collect();
         if self.options.witness {
@@ -206,13 +214,17 @@ impl World {
             0 => Fault::Lose { node, what: LostFile::Data, down_us },
             1 => Fault::Lose { node, what: LostFile::Promise, down_us },
             2 => Fault::AstrayWrite { node, down_us },
-            _ => Fault::Rot { node, part: Part::Data, down_us },
+            _ => Fault::Rot { node, part: DamageTarget::Data, down_us },
         };
         self.inject(&fault);
     }
 
     /// Notes a flipped bit on the disk of a node that may be the only voter. `before`: the data files before the flip.
-    pub(super) fn on_sole_voter_rotten(&mut self, node: usize, before: Option<Vec<DataFile>>) {
+    pub(super) fn on_sole_voter_rotten(
+        &mut self,
+        node: usize,
+        before: Option<Vec<DataFileWithBitFlips>>,
+    ) {
         let Some(mut files) = before else { return self.expect_healing(false) };
         let disk_state = self.hosts[node].medium.lock();
         let now = disk_state.durable_file("current.durus").expect("just read").durable();

@@ -48,7 +48,7 @@ mod scripts;
 mod seeds;
 
 use packmaster_sim::faults::weight;
-use packmaster_sim::physics::{Physics, mb};
+use packmaster_sim::physics::{ThroughputLimits, mb};
 use packmaster_sim::{Options, run};
 
 use self::branches::{FAULTS, SOMETIMES};
@@ -214,7 +214,7 @@ fn proxies_in_every_kind_of_run(length: Length) {
         },
         6 => Options { rescue: true, gives_up: true, durability: Some("majority"), ..usual() },
         7 => Options::with_accepted_loss(),
-        8 => Options { physics: Some(Physics::FAST), faults_ms: 3000, ..usual() },
+        8 => Options { physics: Some(ThroughputLimits::FAST), faults_ms: 3000, ..usual() },
         _ => Options::of_seed(seed),
     };
     let total = length.run(10, 30, |seed| Options {
@@ -345,7 +345,7 @@ fn damage_in_files_of_running_nodes_is_never_served(length: Length) {
 /// A transfer of a large transaction takes longer than an election may. (Regression: every epoch sent it again
 /// from the beginning, and its holder was replaced before the end, so there was never a master.)
 fn a_master_opens_after_a_large_transfer_on_a_slow_line(length: Length) {
-    let physics = Some(Physics { line: mb(12), ..Physics::FAST });
+    let physics = Some(ThroughputLimits { line: mb(12), ..ThroughputLimits::FAST });
     let options = Options { siege_permille: 1000, faults_ms: 1000, physics, ..Options::default() };
     length.happens_in(&options, "opened by what a line with a speed carries");
 }
@@ -353,7 +353,7 @@ fn a_master_opens_after_a_large_transfer_on_a_slow_line(length: Length) {
 /// (Regression: after a pack of 10 million objects, the first sync of each client got a list of all that were
 /// removed, and commits of other clients took 849 ms.)
 fn telling_clients_of_removed_objects_delays_no_other_client(length: Length) {
-    let physics = Some(Physics::FAST);
+    let physics = Some(ThroughputLimits::FAST);
     let options =
         Options { last_pack_permille: 1000, faults_ms: 1000, physics, ..Options::default() };
     length.happens_in(&options, "clients that stayed over a pack");
@@ -407,7 +407,7 @@ fn options_of_hunt() -> Option<Options> {
     if let Ok(name) = std::env::var("SIM_HUNT") {
         let mutant = packmaster_core::mutants::Mutant::ALL.iter().find(|it| it.name() == name);
         let mutant = *mutant.unwrap_or_else(|| panic!("there is no mutant {name}"));
-        return Some(packmaster_sim::mutants::Hunt::new(mutant).options);
+        return Some(packmaster_sim::mutants::MutantTestSetup::new(mutant).options);
     }
     None
 }

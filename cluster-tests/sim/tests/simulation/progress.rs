@@ -1,6 +1,6 @@
 //! Data stops while heartbeats pass.
 
-use packmaster_sim::{Hindrance, Options};
+use packmaster_sim::{Options, StallScenario};
 
 use crate::seeds::{Length, short_and_long};
 
@@ -13,13 +13,13 @@ short_and_long!(
 );
 
 /// Three nodes, two nodes and a witness, or five nodes.
-fn of_any_size(hindrance: Hindrance, seed: u64) -> Options {
+fn of_any_size(hindrance: StallScenario, seed: u64) -> Options {
     let nodes = if seed % 4 == 2 { 5 } else { 3 };
     Options { nodes, witness: seed % 4 == 1, ..Options::with_hindrance(hindrance) }
 }
 
 fn a_master_whose_data_does_not_flow_is_replaced(length: Length) {
-    let total = length.run(2, 12, |seed| of_any_size(Hindrance::Master, seed));
+    let total = length.run(2, 12, |seed| of_any_size(StallScenario::Master, seed));
     let wanted = [
         "long messages are lost",
         "one lane stalls",
@@ -30,19 +30,20 @@ fn a_master_whose_data_does_not_flow_is_replaced(length: Length) {
     ];
     length.demand(&total, &wanted);
     length.all_happen(
-        &Options::with_hindrance(Hindrance::IdleMaster),
+        &Options::with_hindrance(StallScenario::IdleMaster),
         4,
         &["idle master replaced"],
     );
 }
 
 fn a_slave_whose_data_does_not_flow_is_not_in_step(length: Length) {
-    let total = length.run(1, 6, |seed| of_any_size(Hindrance::Slave, seed));
+    let total = length.run(1, 6, |seed| of_any_size(StallScenario::Slave, seed));
     length.demand(&total, &["stalled slave not in step"]);
 }
 
 fn no_election_is_held_that_would_not_help(length: Length) {
-    let hindrances = [Hindrance::Everybody, Hindrance::LocalMaster, Hindrance::SlowLine];
+    let hindrances =
+        [StallScenario::Everybody, StallScenario::LocalMaster, StallScenario::SlowLine];
     let total = length.run(3, 6, |seed| Options::with_hindrance(hindrances[seed as usize % 3]));
     let wanted = [
         "no election that cannot help",
@@ -53,7 +54,7 @@ fn no_election_is_held_that_would_not_help(length: Length) {
 }
 
 fn a_pack_ends_although_the_master_pauses(length: Length) {
-    let total = length.run(1, 4, |seed| of_any_size(Hindrance::Pauses, seed));
+    let total = length.run(1, 4, |seed| of_any_size(StallScenario::Pauses, seed));
     length.demand(&total, &["pack cancelled by an election", "pack ends in spite of pauses"]);
 }
 

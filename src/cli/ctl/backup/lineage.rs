@@ -6,7 +6,7 @@
 
 use std::path::{Path, PathBuf};
 
-use packmaster_core::replica::{KnownBase, Origin, SharedSource, base_of, locked};
+use packmaster_core::replica::{GenerationDescriptor, Origin, SharedSource, base_of, locked};
 use packmaster_core::shelf::{Moment, Scan};
 use packmaster_core::storage::DiskFile;
 use packmaster_core::types::{Chain, Generation, Seq};
@@ -45,7 +45,7 @@ impl Backup {
     }
 
     /// The chain of the backup's transaction at which the pack for `next` was cut.
-    fn chain_at_cut(&self, next: &KnownBase) -> Option<Chain> {
+    fn chain_at_cut(&self, next: &GenerationDescriptor) -> Option<Chain> {
         let scan = Scan::up_to(open_read_only(&self.path).ok()?, self.last.len);
         let mut scan = scan.skipping_base().at_moment(Some(Moment::Seq(next.cut)));
         scan.finish(&mut |_| {}).ok()?;

@@ -10,9 +10,9 @@ use std::sync::{Arc, Mutex};
 use packmaster_core::replica::{
     FileOffer, Provenance, ReplicaError, SharedSource, Source, SourceError, file_at,
 };
-use packmaster_core::shelf::{Moment, Progress, Scan, ScanResumePoint};
+use packmaster_core::shelf::{Moment, Scan, ScanResumePoint, ScanStepResult};
 use packmaster_core::storage::DiskError;
-use packmaster_core::storage::view::{ReadOnly, View};
+use packmaster_core::storage::view::{ReadOnlyFileAdapter, ReadableFile};
 use packmaster_core::types::Seq;
 use packmaster_server::disk::HashBehind;
 use packmaster_server::system::{disk_error, lock};
@@ -217,7 +217,7 @@ impl<'a> BackupTransfer<'a> {
 
     fn copy(&self, plan: TransferPlan, out: &mut dyn Write) -> Result<VerifiedCopy, AttemptError> {
         let reading = BufferedSource::of(&self.nodes, &plan.chosen).map_err(of_node)?;
-        let file = Arc::new(ReadOnly(reading));
+        let file = Arc::new(ReadOnlyFileAdapter(reading));
         let mut scan = Scan::up_to(file.clone(), plan.chosen.len)
             .hashed_by(HashBehind::start())
             .at_moment(self.moment);
@@ -225,9 +225,9 @@ impl<'a> BackupTransfer<'a> {
         let has_stopped = loop {
             let step = scan.step(STEP_BYTES, &mut |_| {});
             match step.map_err(|error| of_node(ReplicaError::from(error)))? {
-                Progress::More => {}
-                Progress::Stopped => break true,
-                Progress::End(_) => break false,
+                ScanStepResult::More => {}
+                ScanStepResult::Stopped => break true,
+                ScanStepResult::End(_) => break false,
             }
             // The last byte is written only after everything is verified, so a failed copy never looks complete.
             let scanned = scan.reached().map_or(scan.position().0, |reached| reached.end);
@@ -353,7 +353,7 @@ impl BufferedSource {
     }
 }
 
-impl View for BufferedSource {
+impl ReadableFile for BufferedSource {
     fn name(&self) -> &str {
         &self.file.name
     }

@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::{FileExt, PermissionsExt};
 
 use packmaster_core::storage::DiskError;
-use packmaster_core::storage::view::View;
+use packmaster_core::storage::view::ReadableFile;
 use packmaster_server::system::disk_error;
 
 use crate::client::{Failure, refused};
@@ -38,7 +38,7 @@ impl io::Write for UnnamedFile {
     }
 }
 
-impl View for UnnamedFile {
+impl ReadableFile for UnnamedFile {
     fn name(&self) -> &str {
         "the temporary copy"
     }

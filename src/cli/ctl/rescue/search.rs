@@ -8,7 +8,7 @@ use std::fmt::Write;
 use std::path::Path;
 
 use packmaster_core::datadir::survivor;
-use packmaster_core::datadir::survivor::{Refusal, Survivor};
+use packmaster_core::datadir::survivor::{RescueRefusal, Survivor};
 use packmaster_core::datadir::survivors::Survivors;
 use packmaster_server::config::host_and_port;
 use packmaster_server::disk::posix::{DirLock, PosixDisk};
@@ -34,8 +34,8 @@ pub(super) struct SearchResult {
     locks: Vec<DirLock>,
 }
 
-impl From<Refusal> for Failure {
-    fn from(refusal: Refusal) -> Failure {
+impl From<RescueRefusal> for Failure {
+    fn from(refusal: RescueRefusal) -> Failure {
         Failure::Refused(refusal.0)
     }
 }

@@ -18,7 +18,7 @@ pub struct ClientObservations {
 
 /// A simulated client of one node, and the figures of its commits.
 #[derive(Default)]
-pub struct Client {
+pub struct SimulatedCounterClient {
     /// The oid of the client's object. Until the client has one, it only collects answers.
     pub oid: Option<u64>,
     pub received: Vec<u8>,
@@ -29,7 +29,7 @@ pub struct Client {
     began_us: u64,
 }
 
-impl Client {
+impl SimulatedCounterClient {
     /// Begins a commit, and returns the command to send.
     pub fn begin_commit(&mut self, now_us: u64) -> Vec<u8> {
         self.began_us = now_us;

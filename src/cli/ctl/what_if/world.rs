@@ -23,7 +23,7 @@ use packmaster_proto::control::{Member, PeerMessage};
 use packmaster_server::telemetry::parse_status;
 
 use super::SECOND_US;
-use super::client::{Client, ClientObservations, record};
+use super::client::{ClientObservations, SimulatedCounterClient, record};
 use crate::client::durus::commit_data;
 
 const CONN: ConnId = ConnId(1);
@@ -46,7 +46,7 @@ struct SimulatedNode {
     core: Option<Core>,
     disk: MemDisk,
     is_witness: bool,
-    client: Client,
+    client: SimulatedCounterClient,
 }
 
 /// The simulated cluster: its nodes, network and clock.
@@ -100,7 +100,7 @@ impl SimulatedCluster {
                 core,
                 disk,
                 is_witness: Role::of(me) == Some(Role::Witness),
-                client: Client::default(),
+                client: SimulatedCounterClient::default(),
             }
         };
         let nodes = members.iter().map(node).collect();

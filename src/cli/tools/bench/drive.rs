@@ -25,7 +25,7 @@ pub enum Request {
 
 /// The result of a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Outcome {
+pub struct BenchRequestResult {
     pub objects: u64,
     /// Total length of the records.
     pub bytes: u64,
@@ -36,10 +36,10 @@ pub struct Outcome {
 #[derive(Default)]
 struct ClientProtocolState {
     awaits: ExpectedAnswer,
-    done: Outcome,
+    done: BenchRequestResult,
     /// For a commit: the data that is sent after the invalidations have arrived.
     data: Vec<u8>,
-    stores: Outcome,
+    stores: BenchRequestResult,
     /// The answer so far. Bytes before `read` are processed.
     buf: Vec<u8>,
     read: usize,
@@ -58,7 +58,7 @@ enum ExpectedAnswer {
 impl ClientProtocolState {
     /// Starts a request. Returns the first bytes to send.
     fn begin(&mut self, request: Request) -> io::Result<Vec<u8>> {
-        self.done = Outcome::default();
+        self.done = BenchRequestResult::default();
         match request {
             Request::Load(oids) => {
                 self.awaits = ExpectedAnswer::Objects(oids.len());
@@ -77,14 +77,15 @@ impl ClientProtocolState {
                 self.awaits = ExpectedAnswer::Invalid;
                 self.data = commit_data(&records)?;
                 let bytes = records.iter().map(|(_, record)| record.len() as u64).sum();
-                self.stores = Outcome { objects: records.len() as u64, bytes, conflict: false };
+                self.stores =
+                    BenchRequestResult { objects: records.len() as u64, bytes, conflict: false };
                 Ok(vec![b'C'])
             }
         }
     }
 
     /// Takes more bytes of the answer. Returns what to send now, and the outcome if the answer is complete.
-    fn fed(&mut self, bytes: &[u8]) -> io::Result<(Vec<u8>, Option<Outcome>)> {
+    fn fed(&mut self, bytes: &[u8]) -> io::Result<(Vec<u8>, Option<BenchRequestResult>)> {
         self.buf.extend_from_slice(bytes);
         let mut send = Vec::new();
         let outcome = loop {
@@ -115,7 +116,9 @@ impl ClientProtocolState {
                     self.read += 1;
                     break Some(match answer {
                         b'O' => self.stores,
-                        b'I' => Outcome { conflict: true, ..Outcome::default() },
+                        b'I' => {
+                            BenchRequestResult { conflict: true, ..BenchRequestResult::default() }
+                        }
                         other => {
                             return Err(broken(format!("the answer to a commit was {other:#04x}")));
                         }
@@ -208,7 +211,7 @@ pub fn drive(
     stop: &AtomicBool,
     requests: &AtomicU64,
     mut next: impl FnMut(usize) -> Request,
-    mut done: impl FnMut(Outcome, Duration) -> io::Result<()>,
+    mut done: impl FnMut(BenchRequestResult, Duration) -> io::Result<()>,
 ) -> io::Result<()> {
     let mut poll = Poll::new()?;
     let mut events = Events::with_capacity(256);
@@ -282,7 +285,7 @@ mod tests {
     use super::*;
 
     /// Returns the outcome and everything that was sent, and checks that they do not depend on how the answer is split.
-    fn converse(request: impl Fn() -> Request, answer: &[u8]) -> (Vec<u8>, Outcome) {
+    fn converse(request: impl Fn() -> Request, answer: &[u8]) -> (Vec<u8>, BenchRequestResult) {
         let mut all = Vec::new();
         for cut in 0..answer.len() {
             let mut conversation = ClientProtocolState::default();
@@ -302,16 +305,16 @@ mod tests {
     fn answers_are_understood_in_any_pieces() {
         let (sent, outcome) = converse(|| Request::Load(vec![7]), b"O\0\0\0\x03abc");
         assert_eq!(sent, b"L\0\0\0\0\0\0\0\x07");
-        assert_eq!(outcome, Outcome { objects: 1, bytes: 3, conflict: false });
+        assert_eq!(outcome, BenchRequestResult { objects: 1, bytes: 3, conflict: false });
         let (sent, outcome) = converse(|| Request::Load(vec![1, 2, 3]), b"KO\0\0\0\x02abI");
         assert_eq!(sent[..6], *b"B\0\0\0\x03\0");
-        assert_eq!(outcome, Outcome { objects: 3, bytes: 2, conflict: false });
+        assert_eq!(outcome, BenchRequestResult { objects: 3, bytes: 2, conflict: false });
         let store = || Request::Commit(vec![(5, b"record".to_vec())]);
         let (sent, outcome) = converse(store, b"\0\0\0\x01\0\0\0\0\0\0\0\x09O");
         assert_eq!(sent, b"C\0\0\0\x12\0\0\0\x0e\0\0\0\0\0\0\0\x05record");
-        assert_eq!(outcome, Outcome { objects: 1, bytes: 6, conflict: false });
+        assert_eq!(outcome, BenchRequestResult { objects: 1, bytes: 6, conflict: false });
         let (_, outcome) = converse(store, b"\0\0\0\0I");
-        assert_eq!(outcome, Outcome { objects: 0, bytes: 0, conflict: true });
+        assert_eq!(outcome, BenchRequestResult { objects: 0, bytes: 0, conflict: true });
     }
 
     #[test]

@@ -7,7 +7,7 @@ use anyhow::{Result, bail, ensure};
 use packmaster_core::admin::model::Status;
 use packmaster_core::admin::shell::quoted;
 use packmaster_core::control::{ARCHIVE_URL, check_setting};
-use packmaster_server::archive::{Keys, open};
+use packmaster_server::archive::{ArchiveEncryptionKeys, open};
 
 use super::check::Time;
 use super::clients::now;
@@ -43,7 +43,7 @@ impl ArchiveLocations {
             "--archive needs s3://BUCKET/PREFIX. Without it, the archive is in the drill's directory"
         );
         let root = format!("{url}/drill-{}-{:08x}", stamp(), fastrand::u32(..));
-        open(&root, true, Keys::default())?;
+        open(&root, true, ArchiveEncryptionKeys::default())?;
         Ok(ArchiveLocations { root, clusters: 0 })
     }
 

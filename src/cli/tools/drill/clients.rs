@@ -14,7 +14,7 @@ use rustix::time::{ClockId, clock_gettime};
 use super::check::{
     self, Books, ClientHistory, ClientStatistics, RecordedRestore, Time, TimePeriod,
 };
-use super::shell::Shell;
+use super::shell::DrillCommandRunner;
 
 const SCRIPT: &str = include_str!("client.py");
 /// The number of clients: one for each node of the largest cluster.
@@ -128,7 +128,7 @@ impl Clients {
         command
     }
 
-    fn run(&self, shell: &Shell, verb: &str, arguments: &[String]) -> Result<String> {
+    fn run(&self, shell: &DrillCommandRunner, verb: &str, arguments: &[String]) -> Result<String> {
         let ended = shell
             .run(self.command(verb).args(arguments), &format!("a client to {verb} the database"))?;
         ensure!(
@@ -140,7 +140,12 @@ impl Clients {
     }
 
     /// Fills an empty database, and starts the clients.
-    pub fn start(&mut self, shell: &Shell, addresses: &[String], megabytes: u32) -> Result<()> {
+    pub fn start(
+        &mut self,
+        shell: &DrillCommandRunner,
+        addresses: &[String],
+        megabytes: u32,
+    ) -> Result<()> {
         for done in (0..megabytes).step_by(FILL_MEGABYTES as usize) {
             let portion = FILL_MEGABYTES.min(megabytes - done);
             self.run(shell, "fill", &[addresses[0].clone(), portion.to_string()])?;
@@ -161,13 +166,13 @@ impl Clients {
     }
 
     /// Gives every node a client, so that whatever happens to a node happens to a client.
-    pub fn spread(&mut self, shell: &Shell, addresses: &[String]) -> Result<()> {
+    pub fn spread(&mut self, shell: &DrillCommandRunner, addresses: &[String]) -> Result<()> {
         self.send_to(addresses);
         self.work_for(shell, Duration::ZERO)
     }
 
     /// Pauses the clients, and waits until none has a commit in progress. They continue after `spread`.
-    pub fn pause(&mut self, shell: &Shell) -> Result<()> {
+    pub fn pause(&mut self, shell: &DrillCommandRunner) -> Result<()> {
         self.send_to(&[]);
         let mut wait = shell.wait("the clients to pause", POLL);
         while !self.records.iter().all(|record| record.is_paused) {
@@ -191,12 +196,16 @@ impl Clients {
 
     /// Runs an extra client that empties a list which the other clients do not use. No other commit stores a
     /// `PersistentList` meanwhile, so the deletion can be found in the history.
-    pub fn delete_list(&self, shell: &Shell, address: &str) -> Result<()> {
+    pub fn delete_list(&self, shell: &DrillCommandRunner, address: &str) -> Result<()> {
         self.run(shell, "delete", &[address.to_owned()]).map(drop)
     }
 
     /// The hash of the content of the list that `delete_list` empties. It must be the same at all these addresses.
-    pub fn digest_of_list(&self, shell: &Shell, addresses: &[String]) -> Result<String> {
+    pub fn digest_of_list(
+        &self,
+        shell: &DrillCommandRunner,
+        addresses: &[String],
+    ) -> Result<String> {
         let lines = self.run(shell, "digest", addresses)?;
         let first = lines.lines().next().unwrap_or_default();
         ensure!(
@@ -208,7 +217,7 @@ impl Clients {
     }
 
     /// Waits this long, and then until every client has committed again.
-    pub fn work_for(&mut self, shell: &Shell, time: Duration) -> Result<()> {
+    pub fn work_for(&mut self, shell: &DrillCommandRunner, time: Duration) -> Result<()> {
         let mut wait = shell.wait("a commit of every client", POLL);
         let began = Instant::now();
         while began.elapsed() < time {
@@ -240,7 +249,7 @@ impl Clients {
     }
 
     /// Reads the database through each of these addresses, and checks everything that has happened so far against it.
-    pub fn check(&mut self, shell: &Shell, addresses: &[String]) -> Result<()> {
+    pub fn check(&mut self, shell: &DrillCommandRunner, addresses: &[String]) -> Result<()> {
         let asked = now();
         let lines = self.run(shell, "read", addresses)?;
         self.read_records()?;

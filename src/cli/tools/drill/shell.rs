@@ -21,7 +21,7 @@ const LOG_LINES: usize = 8;
 pub const INTERRUPTED: &str = "a signal has ended the drill";
 
 /// Runs command lines, and records them for the report.
-pub struct Shell {
+pub struct DrillCommandRunner {
     home: PathBuf,
     stop: StopSignalCount,
     exported: Vec<(&'static str, OsString)>,
@@ -65,13 +65,18 @@ impl BackgroundProcess {
     }
 }
 
-impl Shell {
+impl DrillCommandRunner {
     /// Programs in `home`/bin come first in `PATH`.
-    pub fn new(home: &Path, stop: StopSignalCount) -> Result<Shell> {
+    pub fn new(home: &Path, stop: StopSignalCount) -> Result<DrillCommandRunner> {
         let inherited = std::env::var_os("PATH").unwrap_or_else(|| "/usr/bin:/bin".into());
         let path = [home.join("bin")].into_iter().chain(std::env::split_paths(&inherited));
         let path = std::env::join_paths(path).context("the directory cannot be part of PATH")?;
-        Ok(Shell { home: home.to_owned(), stop, exported: vec![("PATH", path)], typed: Vec::new() })
+        Ok(DrillCommandRunner {
+            home: home.to_owned(),
+            stop,
+            exported: vec![("PATH", path)],
+            typed: Vec::new(),
+        })
     }
 
     pub fn export(&mut self, name: &'static str, value: &str) {

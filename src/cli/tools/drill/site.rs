@@ -11,7 +11,7 @@ use packmaster_core::admin::model::{Status, Verdict};
 use packmaster_server::config::{OneOrMore, RawConfig, RawListen, RawTls};
 use packmaster_server::telemetry::parse_status;
 
-use super::shell::{BackgroundProcess, Shell};
+use super::shell::{BackgroundProcess, DrillCommandRunner};
 use crate::tools::playground::StopSignalCount;
 use crate::tools::playground::nodes::{Node, NodePlan, stop_all};
 
@@ -27,7 +27,7 @@ const STOP_MAX: Duration = Duration::from_secs(10);
 
 /// The hosts and the proxy of a drill. All their processes are stopped when this is dropped.
 pub struct DrillDeployment {
-    pub shell: Shell,
+    pub shell: DrillCommandRunner,
     /// The hosts that are in use, in the order of their nodes' ids.
     pub hosts: Vec<SimulatedHostDirectory>,
     proxy: Option<BackgroundProcess>,
@@ -76,7 +76,7 @@ pub fn check_ports(base: u16) -> Result<()> {
 
 impl DrillDeployment {
     pub fn new(home: &Path, port_base: u16, stop: &StopSignalCount) -> Result<DrillDeployment> {
-        let shell = Shell::new(home, stop.clone())?;
+        let shell = DrillCommandRunner::new(home, stop.clone())?;
         let (home, stop) = (home.to_owned(), stop.clone());
         Ok(DrillDeployment {
             shell,

@@ -1,8 +1,8 @@
 //! `playground --chaos`: one fault after the other, chosen by a seed, while the `writers` commit.
 //!
 //! A round has one fault. When the cluster is healthy again, every node is asked for all commits that were ever
-//! acknowledged. The rounds run in a thread of their own, which sends `Event`s to the playground, since that owns the
-//! processes and the screen.
+//! acknowledged. The rounds run in a thread of their own, which sends `ChaosThreadMessage`s to the playground, since
+//! that owns the processes and the screen.
 
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
@@ -31,7 +31,7 @@ const REST: Duration = Duration::from_secs(1);
 const RECOVERY_MAX: Duration = Duration::from_secs(120);
 
 /// A message from the chaos thread to the supervisor.
-pub enum Event {
+pub enum ChaosThreadMessage {
     /// Send this signal to the node with this index.
     Signal(usize, Signal),
     /// A line for standard output.
@@ -97,7 +97,7 @@ struct ChaosRunner {
     relays: Arc<Relays>,
     writers: Writers,
     stop: StopSignalCount,
-    events: Sender<Event>,
+    events: Sender<ChaosThreadMessage>,
 }
 
 /// Starts the writers and the chaos thread. The cluster must be serving, and empty.
@@ -106,7 +106,7 @@ pub fn start(
     nodes: &[NodePlan],
     relays: Arc<Relays>,
     stop: StopSignalCount,
-) -> Result<Receiver<Event>> {
+) -> Result<Receiver<ChaosThreadMessage>> {
     let writers = Writers::start(nodes.iter().map(|node| node.durus.clone()).collect());
     let writers = writers.context("cannot start the clients of --chaos")?;
     let (events, received) = mpsc::channel();
@@ -114,7 +114,7 @@ pub fn start(
     std::thread::Builder::new().name("chaos".to_owned()).spawn(move || {
         let seed = chaos.options.seed;
         let result = chaos.run().with_context(|| format!("chaos with --seed {seed} has failed"));
-        chaos.send(Event::Ended(result));
+        chaos.send(ChaosThreadMessage::Ended(result));
     })?;
     Ok(received)
 }
@@ -193,14 +193,14 @@ impl ChaosRunner {
         let replaced = is_replaced.then_some((partner, status.epoch));
         Ok(match draw.fault {
             Fault::Kill => {
-                self.send(Event::Signal(victim, Signal::KILL));
+                self.send(ChaosThreadMessage::Signal(victim, Signal::KILL));
                 self.sleep(self.options.restart_after.max(REST));
                 format!("kill {}", name(victim))
             }
             Fault::Stop => {
-                self.send(Event::Signal(victim, Signal::STOP));
+                self.send(ChaosThreadMessage::Signal(victim, Signal::STOP));
                 let lasted = self.hold(draw.lasts, replaced);
-                self.send(Event::Signal(victim, Signal::CONT));
+                self.send(ChaosThreadMessage::Signal(victim, Signal::CONT));
                 format!("freeze {} {}", name(victim), lasted?)
             }
             Fault::Isolate => {
@@ -306,13 +306,13 @@ impl ChaosRunner {
     }
 
     fn print(&self, text: String, json: serde_json::Value) {
-        self.send(Event::Line(match self.options.output {
+        self.send(ChaosThreadMessage::Line(match self.options.output {
             PlaygroundOutputFormat::Human => text,
             PlaygroundOutputFormat::Json => json.to_string(),
         }));
     }
 
-    fn send(&self, event: Event) {
+    fn send(&self, event: ChaosThreadMessage) {
         // Fails only while the playground ends.
         let _ = self.events.send(event);
     }

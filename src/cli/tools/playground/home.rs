@@ -8,31 +8,33 @@ use anyhow::{Context, ensure};
 use packmaster_server::disk::posix::{DirLock, PosixDisk};
 
 /// The working directory. A temporary directory is removed when this is dropped.
-pub enum Home {
+pub enum PlaygroundDirectory {
     Kept { path: PathBuf, _lock: DirLock },
     Temporary(tempfile::TempDir),
 }
 
-impl Home {
+impl PlaygroundDirectory {
     /// Uses `data`, or else creates a temporary directory that is named after `command`.
-    pub fn of(command: &str, data: Option<&Path>) -> anyhow::Result<Home> {
+    pub fn of(command: &str, data: Option<&Path>) -> anyhow::Result<PlaygroundDirectory> {
         let Some(path) = data else {
             let made = tempfile::Builder::new()
                 .prefix(&format!("packmaster-{command}-"))
                 .permissions(Permissions::from_mode(0o700))
                 .tempdir();
-            return Ok(Home::Temporary(made.context("cannot create a temporary directory")?));
+            return Ok(PlaygroundDirectory::Temporary(
+                made.context("cannot create a temporary directory")?,
+            ));
         };
         let name = path.display();
         create_dirs(path)?;
         let path = path.canonicalize().with_context(|| format!("cannot open {name}"))?;
         // Taken before anything is written, since another playground may run here.
         let lock = PosixDisk::new(&path).lock()?;
-        Ok(Home::Kept { path, _lock: lock })
+        Ok(PlaygroundDirectory::Kept { path, _lock: lock })
     }
 
     /// Like `of`, but `data` must be empty. For commands that overwrite data.
-    pub fn empty(command: &str, data: Option<&Path>) -> anyhow::Result<Home> {
+    pub fn empty(command: &str, data: Option<&Path>) -> anyhow::Result<PlaygroundDirectory> {
         if let Some(path) = data {
             let is_of_volume = |name: &str| name == "lost+found" || name.starts_with('.');
             let mut entries = std::fs::read_dir(path).into_iter().flatten().flatten();
@@ -43,19 +45,19 @@ impl Home {
                 "{name} is not empty, and the {command} needs a new cluster: use another --data directory"
             );
         }
-        Home::of(command, data)
+        PlaygroundDirectory::of(command, data)
     }
 
     pub fn path(&self) -> &Path {
         match self {
-            Home::Kept { path, .. } => path,
-            Home::Temporary(dir) => dir.path(),
+            PlaygroundDirectory::Kept { path, .. } => path,
+            PlaygroundDirectory::Temporary(dir) => dir.path(),
         }
     }
 
     /// Leaves even a temporary directory in place.
     pub fn keep(&mut self) -> &Path {
-        if let Home::Temporary(dir) = self {
+        if let PlaygroundDirectory::Temporary(dir) = self {
             dir.disable_cleanup(true);
         }
         self.path()
@@ -76,9 +78,9 @@ mod tests {
     fn a_temporary_directory_is_removed_and_a_given_one_stays() {
         let kept = tempfile::tempdir().unwrap();
         let wanted = kept.path().join("a/b");
-        assert!(Home::of("test", Some(&wanted)).unwrap().path().is_dir());
+        assert!(PlaygroundDirectory::of("test", Some(&wanted)).unwrap().path().is_dir());
         assert!(wanted.is_dir());
-        let home = Home::of("test", None).unwrap();
+        let home = PlaygroundDirectory::of("test", None).unwrap();
         let path = home.path().to_owned();
         for dir in [&path, &wanted] {
             assert_eq!(dir.metadata().unwrap().permissions().mode() & 0o777, 0o700);

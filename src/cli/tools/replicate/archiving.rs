@@ -12,10 +12,10 @@ use packmaster_server::errln;
 use packmaster_server::system::lock;
 
 use super::Failure;
-use super::lag::Lag;
+use super::lag::SharedLagMetrics;
 use super::waiting::{ArchiveQueue, ArchiverWakeReason, NextUpload};
 use crate::tools::archive::{
-    self, ArchiveUpdateRequest, Keys, UpToDateAt, WriteError, WriteOutcome, Writer,
+    self, ArchiveEncryptionKeys, ArchiveUpdateRequest, UpToDateAt, WriteError, WriteOutcome, Writer,
 };
 use crate::tools::command_with;
 
@@ -81,7 +81,7 @@ impl Archiver {
     /// Checks the name of the archive and its settings, and sends no request.
     pub fn new(
         place: &str,
-        keys: Keys,
+        keys: ArchiveEncryptionKeys,
         replica: &Path,
         rebase: bool,
         verify_all: bool,
@@ -191,7 +191,11 @@ impl Archiver {
 
     /// Starts a thread that updates the archive at this interval, until it is woken with `ArchiverWakeReason::Last`.
     /// The thread's result is that of the last update.
-    pub(super) fn spawn(mut self, every: Duration, lag: Lag) -> JoinHandle<Result<(), Failure>> {
+    pub(super) fn spawn(
+        mut self,
+        every: Duration,
+        lag: SharedLagMetrics,
+    ) -> JoinHandle<Result<(), Failure>> {
         lag.with_archive(every);
         std::thread::spawn(move || {
             let (mut due, mut was_undecided, mut is_told) = (Instant::now() + every, false, false);

@@ -18,7 +18,7 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::{flag, low_level};
 
 use super::archiving::{Archiver, ArchiverHandle};
-use super::lag::Lag;
+use super::lag::SharedLagMetrics;
 use super::tell::tell;
 use super::waiting::ArchiverWakeReason;
 use super::{Args, Failure, node, reach};
@@ -44,7 +44,7 @@ struct ReplicaUpdateLoop {
     args: Args,
     replica: Replica,
     archive: Option<ArchiverHandle>,
-    lag: Lag,
+    lag: SharedLagMetrics,
     stops: Arc<AtomicBool>,
     source: Option<SharedSource>,
     /// The provenance that the source reported in the last successful round.
@@ -66,7 +66,7 @@ enum ScrubState {
 
 pub(super) fn run(args: Args, replica: Replica, archiver: Option<Archiver>) -> Result<(), Failure> {
     let refused = |why: &dyn std::fmt::Display| ReplicaError::Refused(why.to_string());
-    let lag = Lag::default();
+    let lag = SharedLagMetrics::default();
     if let Some(address) = &args.http {
         lag.serve(address).map_err(|why| refused(&why))?;
     }

@@ -16,7 +16,7 @@ const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// The metrics, shared by the replica and the HTTP server.
 #[derive(Clone, Default)]
-pub struct Lag(Arc<Mutex<ReplicaLagMetrics>>);
+pub struct SharedLagMetrics(Arc<Mutex<ReplicaLagMetrics>>);
 
 /// The current values of the metrics.
 #[derive(Default)]
@@ -41,7 +41,7 @@ struct ArchiveLagMetrics {
     bytes: u64,
 }
 
-impl Lag {
+impl SharedLagMetrics {
     /// Records a round that left the replica in sync. `asked` is when the round asked the source for its files.
     pub fn in_step(&self, report: &Report, asked: Instant) {
         let mut state = lock(&self.0);
@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn the_alerts_name_only_metrics_that_exist() {
-        let lag = Lag::default();
+        let lag = SharedLagMetrics::default();
         lag.with_archive(Duration::ZERO);
         lag.in_step(&Report::default(), Instant::now());
         let alerts = include_str!("../../../../deploy/monitoring/alerts.yml").split_whitespace();
@@ -146,7 +146,7 @@ mod tests {
 
     #[test]
     fn metrics_show_how_long_ago_the_replica_was_in_step() {
-        let lag = Lag::default();
+        let lag = SharedLagMetrics::default();
         assert!(!lag.metrics().contains("lag_seconds"), "it never was");
         let report = Report { newest: Some((7, 2_500_000)), len: 99, ..Report::default() };
         lag.in_step(&report, Instant::now());

@@ -66,7 +66,7 @@ struct ConnectedSourceNode {
 }
 
 /// A node's list of files.
-struct FileList {
+struct SourceNodeListing {
     files: Vec<FileOffer>,
     provenance: Provenance,
 }
@@ -115,8 +115,8 @@ impl ClusterSource {
         self.given.len().max(self.learned.len())
     }
 
-    fn accept(&mut self, listing: FileList) -> Vec<FileOffer> {
-        let FileList { files, provenance } = listing;
+    fn accept(&mut self, listing: SourceNodeListing) -> Vec<FileOffer> {
+        let SourceNodeListing { files, provenance } = listing;
         if let (Some(origin), Some(node)) = (provenance.origin, &self.current) {
             let peers = usable(&node.address, provenance.peers.iter());
             // Keep the loopback addresses learned from another node if this one, reached by its public address, adds
@@ -133,7 +133,7 @@ impl ClusterSource {
     }
 
     /// Asks one node after the other, until one lists usable files.
-    fn search(&mut self) -> Result<(ConnectedSourceNode, FileList), NoSourceNodeError> {
+    fn search(&mut self) -> Result<(ConnectedSourceNode, SourceNodeListing), NoSourceNodeError> {
         let (mut no_node, mut tried, mut met) =
             (NoSourceNodeError::default(), Vec::new(), BTreeSet::new());
         let (mut unconfirmed, mut other_database, mut has_met_own) = (Vec::new(), None, false);
@@ -196,7 +196,7 @@ impl ClusterSource {
         }
     }
 
-    fn is_own(&self, listing: &FileList) -> bool {
+    fn is_own(&self, listing: &SourceNodeListing) -> bool {
         self.origin.is_none() || listing.provenance.origin == self.origin
     }
 
@@ -204,7 +204,7 @@ impl ClusterSource {
     fn fullest(
         &self,
         addresses: &[String],
-    ) -> Result<(ConnectedSourceNode, FileList), NoSourceNodeError> {
+    ) -> Result<(ConnectedSourceNode, SourceNodeListing), NoSourceNodeError> {
         let mut no_node = NoSourceNodeError { was_reached: true, ..NoSourceNodeError::default() };
         let mut found = Vec::new();
         for address in addresses {
@@ -249,11 +249,11 @@ impl ConnectedSourceNode {
     }
 
     /// Lists the node's files, at least one. A majority has confirmed the list, unless `allow_stale` is set.
-    fn list(&mut self, credentials: &Credentials, allow_stale: bool) -> Result<FileList> {
+    fn list(&mut self, credentials: &Credentials, allow_stale: bool) -> Result<SourceNodeListing> {
         self.remote.allow_stale(allow_stale);
         let files = self.remote.files()?;
         let listing = match self.remote.provenance() {
-            Some(provenance) => FileList { files, provenance },
+            Some(provenance) => SourceNodeListing { files, provenance },
             None if allow_stale => old_version::list_stale(self)?,
             None => old_version::list_confirmed(self, credentials)?,
         };

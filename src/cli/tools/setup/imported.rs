@@ -8,7 +8,7 @@ use packmaster_core::raft::RaftLog;
 use packmaster_core::storage::task::CURRENT;
 use packmaster_server::disk::last::LastTransaction;
 use packmaster_server::disk::posix::PosixDisk;
-use packmaster_server::enrolment::home::Home;
+use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::original::ImportedFileStamp;
 use packmaster_server::errln;
 use packmaster_server::node::datadir::import_mark::{EarlierImport, earlier_imports};
@@ -19,7 +19,7 @@ use super::word;
 use crate::tools::{command_replacing, open_read_only};
 
 /// The `mv` command that renames the directory out of the way, and keeps its files.
-pub(super) fn move_away(home: &Home) -> String {
+pub(super) fn move_away(home: &EnrolmentDirectory) -> String {
     let mut names = (1..).map(|nth| with_suffix(home.path(), &format!(".old{nth}")));
     let free = names.find(|name| name.symlink_metadata().is_err()).unwrap_or_default();
     format!("mv {} {}", word(home.path()), word(&free))
@@ -27,9 +27,13 @@ pub(super) fn move_away(home: &Home) -> String {
 
 /// Checks for earlier imports of `file`, before it is imported into `home` or, without `home`, served as it is. With
 /// `is_deliberate`, an import into another directory only causes a warning.
-pub(super) fn check_earlier(file: &Path, home: Option<&Home>, is_deliberate: bool) -> Result<()> {
+pub(super) fn check_earlier(
+    file: &Path,
+    home: Option<&EnrolmentDirectory>,
+    is_deliberate: bool,
+) -> Result<()> {
     for earlier in earlier_imports(file) {
-        let other = Home::new(&earlier.data)?;
+        let other = EnrolmentDirectory::new(&earlier.data)?;
         if !earlier.is_unchanged && other.left().exists() {
             continue;
         }
@@ -49,7 +53,7 @@ pub(super) fn check_earlier(file: &Path, home: Option<&Home>, is_deliberate: boo
     Ok(())
 }
 
-fn way_to_present_data(earlier: &EarlierImport, home: &Home) -> String {
+fn way_to_present_data(earlier: &EarlierImport, home: &EnrolmentDirectory) -> String {
     if home.left().exists() {
         return "Those commits are in the file that `packmaster leave` has written.".to_owned();
     }
@@ -62,10 +66,14 @@ fn way_to_present_data(earlier: &EarlierImport, home: &Home) -> String {
 
 /// Refuses to import a node's own data file, which would fork its database. With another `--data` it is allowed, and
 /// creates a new cluster on purpose.
-pub(super) fn check_not_a_node(file: &Path, home: &Home, names_directory: bool) -> Result<()> {
+pub(super) fn check_not_a_node(
+    file: &Path,
+    home: &EnrolmentDirectory,
+    names_directory: bool,
+) -> Result<()> {
     let real = file.canonicalize().unwrap_or_else(|_| file.to_owned());
     let directory = if real.is_dir() { &real } else { real.parent().unwrap_or(&real) };
-    let Ok(node) = Home::new(directory) else { return Ok(()) };
+    let Ok(node) = EnrolmentDirectory::new(directory) else { return Ok(()) };
     let is_data = real.is_dir()
         || directory.join(CURRENT).canonicalize().is_ok_and(|current| current == real);
     let is_meant = !real.is_dir()
@@ -82,7 +90,11 @@ pub(super) fn check_not_a_node(file: &Path, home: &Home, names_directory: bool) 
 }
 
 /// Whether `file` is the one that was imported into `home`. The two may have been moved or copied together.
-pub(super) fn is_original(original: &ImportedFileStamp, file: &Path, home: &Home) -> bool {
+pub(super) fn is_original(
+    original: &ImportedFileStamp,
+    file: &Path,
+    home: &EnrolmentDirectory,
+) -> bool {
     let is_other_file =
         original.path.canonicalize().is_ok_and(|then| file.canonicalize().ok() != Some(then))
             && ImportedFileStamp::of(file).is_none_or(|now| !now.is_same_version(original));
@@ -91,7 +103,7 @@ pub(super) fn is_original(original: &ImportedFileStamp, file: &Path, home: &Home
 }
 
 /// Refuses a stale copy: a first start failed after its import, and stock Durus has changed the file since.
-pub(super) fn check_unused_copy(file: &Path, home: &Home) -> Result<()> {
+pub(super) fn check_unused_copy(file: &Path, home: &EnrolmentDirectory) -> Result<()> {
     let note = home.note()?;
     let now = ImportedFileStamp::of(file);
     let has_changed = note.original.zip(now).is_some_and(|(then, now)| !then.is_same_version(&now));
@@ -106,7 +118,7 @@ pub(super) fn check_unused_copy(file: &Path, home: &Home) -> Result<()> {
     Ok(())
 }
 
-fn has_never_served(home: &Home) -> Result<bool> {
+fn has_never_served(home: &EnrolmentDirectory) -> Result<bool> {
     let disk = PosixDisk::read_only(home.path());
     if RaftLog::exists(&disk)? {
         // An unreadable log is not an error here: the node reports it when it starts.

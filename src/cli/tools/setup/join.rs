@@ -10,7 +10,7 @@ use packmaster_core::storage::task::CURRENT;
 use packmaster_proto::entry::Token;
 use packmaster_server::config::{DURUS_PORT, OneOrMore, RawConfig, host_and_port};
 use packmaster_server::enrolment::address::{self, HTTP_PLUS, LOOPBACK, PEER_PLUS, joined};
-use packmaster_server::enrolment::home::Home;
+use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::redeem::{belongs_to, has_redeemed, redeem};
 use packmaster_server::enrolment::token::{self, certified_role, role_name};
 use packmaster_server::security::Role as Certified;
@@ -99,10 +99,14 @@ fn join(args: &Args) -> Result<()> {
     let home = match &token {
         Some(token) => home_for(token, args)?,
         None => {
-            args.data.iter().try_for_each(|data| refuse_if_left(&Home::new(data)?))?;
-            let runs =
-                |home: &Home| matches!(home.role(), Some(Certified::Node | Certified::Proxy));
-            let has_node = args.data.is_none() && !here::homes(Home::is_node).is_empty();
+            args.data
+                .iter()
+                .try_for_each(|data| refuse_if_left(&EnrolmentDirectory::new(data)?))?;
+            let runs = |home: &EnrolmentDirectory| {
+                matches!(home.role(), Some(Certified::Node | Certified::Proxy))
+            };
+            let has_node =
+                args.data.is_none() && !here::homes(EnrolmentDirectory::is_node).is_empty();
             let found = here::home(
                 args.data.as_deref(),
                 |home| if has_node { home.is_node() } else { runs(home) },
@@ -131,7 +135,7 @@ fn join(args: &Args) -> Result<()> {
 }
 
 /// Chooses the directory: the given one, or one that this member or proxy already has on this host, or a new one.
-fn home_for(token: &Token, args: &Args) -> Result<Home> {
+fn home_for(token: &Token, args: &Args) -> Result<EnrolmentDirectory> {
     let role = certified_role(token.role());
     let suffix = match role {
         Certified::Node => "packmaster",
@@ -140,9 +144,9 @@ fn home_for(token: &Token, args: &Args) -> Result<Home> {
     };
     let usual = PathBuf::from(format!("{}-{}.{suffix}", token.cluster, token.name));
     if args.data.is_some() || usual.exists() || role.is_administrator() {
-        return Ok(Home::new(args.data.as_ref().unwrap_or(&usual))?);
+        return Ok(EnrolmentDirectory::new(args.data.as_ref().unwrap_or(&usual))?);
     }
-    let is_its = |home: &Home| belongs_to(home, token);
+    let is_its = |home: &EnrolmentDirectory| belongs_to(home, token);
     let earlier = here::homes(|home| is_its(home) && home.removal_notice().is_none()).pop();
     // The disk of an installed service may not be mounted.
     let name = format!("packmaster-{}-{}.service", token.cluster, token.name);
@@ -151,10 +155,10 @@ fn home_for(token: &Token, args: &Args) -> Result<Home> {
         .find(|unit| unit.name == name && unit.missing_directory().is_some());
     let earlier = earlier.or(unmounted.map(|unit| unit.home));
     let packaged = || service::packaged_directory(role, is_its).filter(|_| args.service);
-    Ok(earlier.map_or_else(|| Home::new(&packaged().unwrap_or(usual)), Ok)?)
+    Ok(earlier.map_or_else(|| EnrolmentDirectory::new(&packaged().unwrap_or(usual)), Ok)?)
 }
 
-fn start_proxy(home: &Home, token: Option<&Token>, args: &Args) -> Result<()> {
+fn start_proxy(home: &EnrolmentDirectory, token: Option<&Token>, args: &Args) -> Result<()> {
     ensure!(args.peer.is_none(), "a proxy has no peer port: leave out --peer");
     let mut listen = args.listen.clone();
     if args.host.is_some() || args.port.is_some() {
@@ -179,7 +183,7 @@ fn start_proxy(home: &Home, token: Option<&Token>, args: &Args) -> Result<()> {
         .into())
 }
 
-fn certify(home: &Home, token: &Token) -> Result<()> {
+fn certify(home: &EnrolmentDirectory, token: &Token) -> Result<()> {
     if !has_redeemed(home, token) {
         redeem(home, token)?;
     }
@@ -194,7 +198,7 @@ fn certify(home: &Home, token: &Token) -> Result<()> {
     Ok(())
 }
 
-fn start_node(home: &Home, token: Option<&Token>, args: &Args) -> Result<()> {
+fn start_node(home: &EnrolmentDirectory, token: Option<&Token>, args: &Args) -> Result<()> {
     ensure!(
         args.listen.is_empty() && args.overrides.is_empty(),
         "--listen and --set are for a proxy: give a node's address with --host and --port"
@@ -204,7 +208,8 @@ fn start_node(home: &Home, token: Option<&Token>, args: &Args) -> Result<()> {
     let has_data = home.path().join(CURRENT).symlink_metadata().is_ok();
     ensure!(
         !has_data || home.has_note(),
-        "{} has the data of a node that was configured by hand: name a new directory with --data",
+        "{} has the data of a node that was configured by hand, or that has lost its tls directory: name a new \
+         directory with --data",
         home.path().display()
     );
     let lock = claim_to_start(home, args.service)?;
@@ -257,7 +262,7 @@ fn check_peer_port(raw: &RawConfig) -> Result<()> {
 }
 
 /// Warns if this host has a member already. Several nodes on loopback are a trial, and need no warning.
-fn warn_of_shared_host(home: &Home) -> Result<()> {
+fn warn_of_shared_host(home: &EnrolmentDirectory) -> Result<()> {
     let (own, members) = (home.read_node()?.advertise.unwrap_or_default(), home.note()?.nodes);
     if own != LOOPBACK
         && members.iter().any(|peer| host_and_port(peer).is_some_and(|(host, _)| host == own))

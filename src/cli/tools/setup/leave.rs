@@ -19,7 +19,7 @@ use packmaster_core::storage::view::FilePrefix;
 use packmaster_proto::admin::RemoveMember;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_server::disk::posix::PosixDisk;
-use packmaster_server::enrolment::home::Home;
+use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::node::datadir::import_mark::earlier_imports;
 use packmaster_server::system::with_suffix;
 use packmaster_server::{errln, outln};
@@ -58,9 +58,9 @@ pub fn run(args: &Args) -> ExitCode {
 }
 
 fn leave(args: &Args) -> Result<()> {
-    args.data.iter().try_for_each(|data| refuse_if_left(&Home::new(data)?))?;
-    let home = here::home(args.data.as_deref(), Home::is_node, "--data ")?;
-    let is_original = |other: &Home| !other.is_same(&home) && other.is_copy_of(&home);
+    args.data.iter().try_for_each(|data| refuse_if_left(&EnrolmentDirectory::new(data)?))?;
+    let home = here::home(args.data.as_deref(), EnrolmentDirectory::is_node, "--data ")?;
+    let is_original = |other: &EnrolmentDirectory| !other.is_same(&home) && other.is_copy_of(&home);
     let services = units::installed().into_iter().map(|unit| unit.home);
     if here::running_in(&home).is_none()
         && let Some(original) =
@@ -164,7 +164,7 @@ fn others(node: &RunningNode) -> Vec<&NodeStatus> {
 }
 
 /// Writes the file once while the cluster still runs, so that whatever can fail does so now.
-fn try_writing(home: &Home, file: &Path) -> Result<()> {
+fn try_writing(home: &EnrolmentDirectory, file: &Path) -> Result<()> {
     let trial = with_suffix(file, ".trial");
     // An interrupted command may have left the trial file behind.
     let _ = std::fs::remove_file(&trial);

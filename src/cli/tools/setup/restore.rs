@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use packmaster_core::control::{ARCHIVE, ARCHIVE_URL, Settings, check_setting};
 use packmaster_server::outln;
 
-use crate::tools::archive::{self, FolderUpToPiece, IdentityOption, RestorePoint};
+use crate::tools::archive::{self, FolderUpToPiece, RestorePoint, SecretKeyFileArg};
 use crate::tools::destination::check_file;
 use crate::tools::from_archive::take_state;
 use crate::tools::last::LastTransaction;
@@ -29,7 +29,7 @@ pub(super) struct ServeRestoreArgs {
     #[arg(long, value_name = "FOLDER[/OBJECT]")]
     up_to: Option<FolderUpToPiece>,
     #[command(flatten)]
-    identity: IdentityOption,
+    identity: SecretKeyFileArg,
     /// Let the new cluster write to that archive, as a new timeline. The old cluster must be gone for good
     #[arg(long)]
     take_over_archive: bool,

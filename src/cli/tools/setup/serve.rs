@@ -11,7 +11,7 @@ use packmaster_core::storage::task::CURRENT;
 use packmaster_server::config::single::{self, SingleNodeArgs};
 use packmaster_server::config::{OneOrMore, RawConfig, host_and_port};
 use packmaster_server::disk::posix::PosixDisk;
-use packmaster_server::enrolment::home::Home;
+use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::original::ImportedFileStamp;
 use packmaster_server::enrolment::{address, issuer};
 use packmaster_server::node::admin::archiver::TAKES_OVER;
@@ -41,8 +41,8 @@ const OTHER_PORTS: u16 = 20;
     mut_arg("address", |address| address.alias("ad")),
     after_help = "\
 The first start imports the file into a directory beside it. The file itself no longer changes; `packmaster leave` \
-writes a current one. The same command starts the node again, and Ctrl-C stops it. Options other than --host and \
---port are saved in packmaster.toml in that directory.
+writes a current one. The same command starts the node again, and Ctrl-C stops it. Give --host, --port and the other \
+addresses at each start; the remaining options are saved in packmaster.toml in that directory.
 In a terminal, only warnings and errors of the log are shown; `packmaster ctl log` has the rest. Elsewhere the whole \
 log goes to standard error.
 Examples: packmaster serve --file site.durus --port 2972
@@ -98,7 +98,7 @@ pub fn run(mut args: Args) -> ExitCode {
 
 /// The data directory of the Debian package, unless this file has its own directory already or another node uses it.
 fn packaged_directory(file: &Path) -> Option<PathBuf> {
-    let is_of_file = |home: &Home| {
+    let is_of_file = |home: &EnrolmentDirectory| {
         let original = home.note().ok().and_then(|note| note.original);
         original.is_some_and(|original| Some(original.path) == normalised(file).ok())
     };
@@ -126,7 +126,7 @@ fn start(args: &Args, file: &Path) -> Result<()> {
             word(file)
         );
     }
-    let home = Home::new(&single::raw(&args.single)?.data)?;
+    let home = EnrolmentDirectory::new(&single::raw(&args.single)?.data)?;
     imported::check_not_a_node(file, &home, args.names_directory)?;
     ensure!(!file.is_dir(), "{} is a directory: name a Durus file", file.display());
     if home.configuration().exists() || home.path().join(CURRENT).symlink_metadata().is_ok() {
@@ -208,7 +208,12 @@ fn start(args: &Args, file: &Path) -> Result<()> {
 
 /// Chooses free ports for `ctl` and the status pages, since another server on this host may have the default ones. A
 /// node keeps the ports that it has chosen, so that a script does not reach the other database after a restart.
-fn choose_ports(single: &SingleNodeArgs, given: &mut RawConfig, home: &Home, is_running: bool) {
+fn choose_ports(
+    single: &SingleNodeArgs,
+    given: &mut RawConfig,
+    home: &EnrolmentDirectory,
+    is_running: bool,
+) {
     let Some(member) = given.member.first_mut() else { return };
     let before = home.read_node().ok().and_then(|raw| raw.member.into_iter().next());
     let before = before.filter(|before| before.durus == member.durus).unwrap_or_default();
@@ -242,7 +247,7 @@ fn check_kind(file: &Path) -> Result<()> {
     }
 }
 
-fn begin(home: &Home, raw: RawConfig) -> Result<RawConfig> {
+fn begin(home: &EnrolmentDirectory, raw: RawConfig) -> Result<RawConfig> {
     let members =
         known_state(&PosixDisk::read_only(home.path()))?.map_or(0, |state| state.members().count());
     ensure!(
@@ -257,7 +262,7 @@ fn begin(home: &Home, raw: RawConfig) -> Result<RawConfig> {
 
 /// Applies the options to the existing configuration. Once other nodes know the peer address, only `AddressOptions`
 /// changes that address.
-fn resume(home: &Home, given: RawConfig, file: &Path) -> Result<RawConfig> {
+fn resume(home: &EnrolmentDirectory, given: RawConfig, file: &Path) -> Result<RawConfig> {
     let (mut raw, note) = (home.read_node()?, home.note()?);
     match note.original {
         Some(original) if imported::is_original(&original, file, home) => {}
@@ -299,7 +304,7 @@ fn stop(single: &SingleNodeArgs) -> Result<()> {
             )
         };
     let home = match directory {
-        Some(directory) => Some(Home::new(&directory)?),
+        Some(directory) => Some(EnrolmentDirectory::new(&directory)?),
         None => here::running().into_iter().find(listens).map(|node| node.home),
     };
     match home {
@@ -317,7 +322,7 @@ fn stop(single: &SingleNodeArgs) -> Result<()> {
 
 fn serve_read_only(single: &SingleNodeArgs, file: &Path) -> Result<()> {
     // After an import, the file itself is stale.
-    let home = Home::new(&single::raw(single)?.data)?;
+    let home = EnrolmentDirectory::new(&single::raw(single)?.data)?;
     let current = home.path().join(CURRENT);
     let file = if current.exists() && !home.left().exists() {
         &current

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use packmaster_server::enrolment::home::Home;
+use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::security::Role;
 use packmaster_server::system::user_name;
 use packmaster_server::{errln, outln};
@@ -139,7 +139,7 @@ fn after_failure(unit: &SystemdUnit, is_first: bool, error: &anyhow::Error) -> a
 }
 
 /// Installs and starts the service for `--service`, and waits until it is ready.
-pub(super) fn start(home: &Home) -> Result<()> {
+pub(super) fn start(home: &EnrolmentDirectory) -> Result<()> {
     let is_first = SystemdUnit::of(home).is_none();
     let plan = write(home, is_first)?;
     let unit = &plan.unit;
@@ -164,7 +164,7 @@ pub(super) fn start(home: &Home) -> Result<()> {
 
 /// Refuses a directory with unrelated files, which the service's user would get too, and a copy of a service's
 /// directory.
-pub(super) fn check_directory(home: &Home) -> Result<()> {
+pub(super) fn check_directory(home: &EnrolmentDirectory) -> Result<()> {
     let entries = std::fs::read_dir(home.path()).into_iter().flatten().flatten();
     let names =
         Vec::from_iter(entries.map(|entry| entry.file_name()).filter(|name| name != "lost+found"));
@@ -198,7 +198,7 @@ pub(super) fn check_installer(unit: &SystemdUnit) -> Result<()> {
 }
 
 /// Writes and enables the unit. With `chooses_user`, a directory of root may be given to another user.
-fn write(home: &Home, chooses_user: bool) -> Result<SystemdUnitSpec> {
+fn write(home: &EnrolmentDirectory, chooses_user: bool) -> Result<SystemdUnitSpec> {
     check_directory(home)?;
     let unit = place::unit(home)?;
     check_installer(&unit)?;
@@ -281,7 +281,7 @@ fn stop_unit(unit: &SystemdUnit) -> Result<()> {
 
 fn remove(given: Option<&Path>) -> Result<()> {
     let home = match given {
-        Some(directory) => Home::new(directory)?,
+        Some(directory) => EnrolmentDirectory::new(directory)?,
         None => {
             let found = here::homes(|home| SystemdUnit::of(home).is_some());
             ensure!(

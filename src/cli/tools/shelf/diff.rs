@@ -11,7 +11,7 @@ use packmaster_server::errln;
 use packmaster_server::terminal::EscapingWriter;
 use serde_json::json;
 
-use super::Output;
+use super::OutputFormat;
 use super::past::{self, PointInTime, class_of};
 
 #[derive(Debug, clap::Args)]
@@ -29,20 +29,21 @@ pub struct Args {
     #[arg(long)]
     objects: bool,
     /// Format of standard output; json prints one object per line
-    #[arg(long, value_enum, default_value_t = Output::Table)]
-    output: Output,
+    #[arg(long, value_enum, default_value_t = OutputFormat::Table)]
+    output: OutputFormat,
 }
 
 /// How an object differs between the two states.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Change {
+enum ObjectChangeKind {
     Added,
     Changed,
     Gone,
 }
 
-impl Change {
-    const ALL: [Change; 3] = [Change::Added, Change::Changed, Change::Gone];
+impl ObjectChangeKind {
+    const ALL: [ObjectChangeKind; 3] =
+        [ObjectChangeKind::Added, ObjectChangeKind::Changed, ObjectChangeKind::Gone];
 
     fn name(self) -> &'static str {
         ["added", "changed", "gone"][self as usize]
@@ -52,7 +53,7 @@ impl Change {
 pub fn diff(args: &Args) -> Result<()> {
     let mut old = past::open(&args.old, &args.at)?;
     let mut new = past::open(args.new.as_ref().unwrap_or(&args.old), &PointInTime::default())?;
-    if args.output == Output::Table {
+    if args.output == OutputFormat::Table {
         errln!("from {} to {}", past::describe(&old), past::describe(&new));
     }
     let mut out = EscapingWriter(io::BufWriter::new(io::stdout().lock()));
@@ -61,11 +62,11 @@ pub fn diff(args: &Args) -> Result<()> {
         classes.entry(class.clone()).or_default()[change as usize] += 1;
         match (args.objects, args.output) {
             (false, _) => Ok(()),
-            (true, Output::Json) => {
+            (true, OutputFormat::Json) => {
                 let row = json!({"oid": oid.0, "change": change.name(), "class": class});
                 Ok(writeln!(out, "{row}")?)
             }
-            (true, Output::Table) => Ok(writeln!(out, "{:<8} {oid} {class}", change.name())?),
+            (true, OutputFormat::Table) => Ok(writeln!(out, "{:<8} {oid} {class}", change.name())?),
         }
     })?;
     if !args.objects {
@@ -77,17 +78,17 @@ pub fn diff(args: &Args) -> Result<()> {
 fn compare(
     old: &mut ObjectLocations,
     new: &mut ObjectLocations,
-    tell: &mut dyn FnMut(Oid, Change, String) -> Result<()>,
+    tell: &mut dyn FnMut(Oid, ObjectChangeKind, String) -> Result<()>,
 ) -> Result<()> {
     let mut oids: Vec<Oid> = old.oids().chain(new.oids()).collect();
     oids.sort_unstable();
     oids.dedup();
     for oid in oids {
         let change = match (old.record(oid)?, new.record(oid)?) {
-            (None, Some(after)) => Some((Change::Added, class_of(after)?)),
-            (Some(before), None) => Some((Change::Gone, class_of(before)?)),
+            (None, Some(after)) => Some((ObjectChangeKind::Added, class_of(after)?)),
+            (Some(before), None) => Some((ObjectChangeKind::Gone, class_of(before)?)),
             (Some(before), Some(after)) if before != after => {
-                Some((Change::Changed, class_of(after)?))
+                Some((ObjectChangeKind::Changed, class_of(after)?))
             }
             _ => None,
         };
@@ -98,11 +99,15 @@ fn compare(
     Ok(())
 }
 
-fn print(out: &mut dyn Write, classes: &BTreeMap<String, [u64; 3]>, output: Output) -> Result<()> {
-    if output == Output::Json {
+fn print(
+    out: &mut dyn Write,
+    classes: &BTreeMap<String, [u64; 3]>,
+    output: OutputFormat,
+) -> Result<()> {
+    if output == OutputFormat::Json {
         for (class, counts) in classes {
             let mut row = json!({"class": class});
-            for change in Change::ALL {
+            for change in ObjectChangeKind::ALL {
                 row[change.name()] = counts[change as usize].into();
             }
             writeln!(out, "{row}")?;

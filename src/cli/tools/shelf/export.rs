@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use indicatif::{HumanBytes, ProgressBar};
-use packmaster_core::pack::{Build, FinishedBase, Job, JobOutcome, JobStepResult};
-use packmaster_core::storage::view::{FilePrefix, WithFile};
+use packmaster_core::pack::{BuildBaseJob, FinishedBase, Job, JobOutcome, JobStepResult};
+use packmaster_core::storage::view::{DiskWithExtraFile, FilePrefix};
 use packmaster_core::storage::{Disk, DiskFile};
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::outln;
@@ -50,8 +50,8 @@ pub fn export(args: &Args) -> Result<()> {
 
 /// Packs `from` into a new plain file. The file gets its name when it is complete and durable.
 pub fn write(from: &Arc<dyn DiskFile>, disk: &dyn Disk, name: &str) -> Result<FinishedBase> {
-    let reading = WithFile { disk, name: SOURCE, file: from.clone() };
-    finish(Build::plain(SOURCE.to_owned(), part(name)), &reading, name)
+    let reading = DiskWithExtraFile { disk, name: SOURCE, file: from.clone() };
+    finish(BuildBaseJob::plain(SOURCE.to_owned(), part(name)), &reading, name)
 }
 
 /// Name of a new file until it is complete.
@@ -60,7 +60,7 @@ pub(super) fn part(name: &str) -> String {
 }
 
 /// Runs a build into `part(name)`, and renames the result to `name`.
-pub(super) fn finish(build: Build, disk: &dyn Disk, name: &str) -> Result<FinishedBase> {
+pub(super) fn finish(build: BuildBaseJob, disk: &dyn Disk, name: &str) -> Result<FinishedBase> {
     let part = part(name);
     let built = run(build, disk).inspect_err(|_| {
         // The partial file is useless. If it cannot be removed, the next run replaces it.
@@ -72,7 +72,7 @@ pub(super) fn finish(build: Build, disk: &dyn Disk, name: &str) -> Result<Finish
 }
 
 /// Writes a base, with a progress bar.
-pub fn run(build: Build, disk: &dyn Disk) -> Result<FinishedBase> {
+pub fn run(build: BuildBaseJob, disk: &dyn Disk) -> Result<FinishedBase> {
     let bar = ProgressBar::new(1000).with_style(style("{bar:40} {percent}% {elapsed}, {eta} left"));
     let mut job = Job::Build(build);
     loop {

@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use indicatif::HumanBytes;
-use packmaster_core::pack::{Build, FinishedBase};
-use packmaster_core::shelf::{MapShape, PREFIX, check_record, refs};
+use packmaster_core::pack::{BuildBaseJob, FinishedBase};
+use packmaster_core::shelf::{OffsetMapLayout, PREFIX, check_record, refs};
 use packmaster_core::storage::{Disk, DiskFile};
 use packmaster_core::types::Oid;
 use packmaster_server::config::host_and_port;
@@ -61,7 +61,7 @@ pub fn import(args: &Args) -> Result<()> {
 pub fn write(source: &str, disk: &dyn Disk, name: &str) -> Result<FinishedBase> {
     let loose = format!("{name}.loose");
     let built = gather(source, disk, &loose)
-        .and_then(|()| finish(Build::plain(loose.clone(), part(name)), disk, name));
+        .and_then(|()| finish(BuildBaseJob::plain(loose.clone(), part(name)), disk, name));
     match disk.remove(&loose) {
         Err(error) if built.is_ok() => return Err(error.into()),
         _ => {}
@@ -77,7 +77,7 @@ fn gather(source: &str, disk: &dyn Disk, name: &str) -> Result<()> {
     };
     let path = Path::new(source);
     let is_server = source.starts_with('@') || is_socket(path);
-    let create = || ImportFile::create(disk, name);
+    let create = || ImportStagingFile::create(disk, name);
     if is_server || (!path.exists() && host_and_port(source).is_some()) {
         let mut loose = create()?;
         from_server(&mut DurusClient::connect(source)?, &mut loose)?;
@@ -102,7 +102,7 @@ fn gather(source: &str, disk: &dyn Disk, name: &str) -> Result<()> {
 
 /// Loads every object that the root reaches, all as of one point in time: the last sync after which no load was
 /// refused.
-fn from_server(client: &mut DurusClient, to: &mut ImportFile) -> Result<()> {
+fn from_server(client: &mut DurusClient, to: &mut ImportStagingFile) -> Result<()> {
     let (mut seen, mut todo) = (RoaringTreemap::new(), BTreeSet::from([Oid::ROOT.0]));
     seen.insert(Oid::ROOT.0);
     // Objects that do not exist even after a sync. Stock Durus can store references to such objects.
@@ -136,7 +136,7 @@ fn from_server(client: &mut DurusClient, to: &mut ImportFile) -> Result<()> {
 
 /// Reads files of Durus 3.7 and older: records with a length of 4 bytes, a 0 after each transaction, and an index
 /// somewhere between them.
-fn from_dfs20(mut file: BufReader<File>, to: &mut ImportFile) -> Result<()> {
+fn from_dfs20(mut file: BufReader<File>, to: &mut ImportStagingFile) -> Result<()> {
     let number = |file: &mut BufReader<File>, len: usize| -> io::Result<u64> {
         let mut bytes = [0; 8];
         file.read_exact(&mut bytes[8 - len..])?;
@@ -177,19 +177,19 @@ fn from_dfs20(mut file: BufReader<File>, to: &mut ImportFile) -> Result<()> {
 }
 
 /// A file with an empty base, to which objects are appended as they arrive.
-struct ImportFile {
+struct ImportStagingFile {
     file: Arc<dyn DiskFile>,
     at: u64,
     /// A transaction that is not written yet, beginning with its length.
     gathered: Vec<u8>,
 }
 
-impl ImportFile {
-    fn create(disk: &dyn Disk, name: &str) -> Result<ImportFile> {
+impl ImportStagingFile {
+    fn create(disk: &dyn Disk, name: &str) -> Result<ImportStagingFile> {
         let file = disk.create(name)?;
-        let map = MapShape::new(16, None).context("an empty map")?;
+        let map = OffsetMapLayout::new(16, None).context("an empty map")?;
         file.write_at(0, &[&PREFIX[..], &[0; 8], &map.head()].concat())?;
-        Ok(ImportFile { file, at: map.end(), gathered: vec![0; 8] })
+        Ok(ImportStagingFile { file, at: map.end(), gathered: vec![0; 8] })
     }
 
     fn put(&mut self, oid: u64, record: &[u8]) -> Result<()> {

@@ -7,14 +7,14 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use packmaster_core::admin::rfc3339;
-use packmaster_core::shelf::{Kind, RecordAt, ScanItem, TornTail, TxMeta};
+use packmaster_core::shelf::{ScanItem, TornTail, TransactionKind, TxMeta, TxRecordLocation};
 use packmaster_core::storage::DiskFile;
 use packmaster_core::types::Tip;
 use packmaster_server::terminal::EscapingWriter;
 use serde::Serialize;
 
 use super::past::{PointInTime, class_of, oid, time_us};
-use super::{Output, progress_bar, scan_at};
+use super::{OutputFormat, progress_bar, scan_at};
 use crate::tools::open_read_only;
 
 /// Bytes that are read of a record to find its class.
@@ -41,7 +41,7 @@ pub struct Args {
     pub class: Option<String>,
     /// Format of standard output; json prints one object per line
     #[arg(long, value_enum, default_value_t)]
-    pub output: Output,
+    pub output: OutputFormat,
 }
 
 impl Args {
@@ -52,8 +52,13 @@ impl Args {
     }
 
     /// Whether one of `records` passes the filters for oid and class. `offset` is the offset of their transaction.
-    fn wants_one_of(&self, file: &Arc<dyn DiskFile>, offset: u64, records: &[RecordAt]) -> bool {
-        let is_of_class = |at: &RecordAt| {
+    fn wants_one_of(
+        &self,
+        file: &Arc<dyn DiskFile>,
+        offset: u64,
+        records: &[TxRecordLocation],
+    ) -> bool {
+        let is_of_class = |at: &TxRecordLocation| {
             let Some(wanted) = &self.class else { return true };
             let mut record = vec![0; at.len.saturating_sub(8).min(CLASS_BYTES) as usize];
             // The scan reports read errors.
@@ -62,7 +67,7 @@ impl Args {
             class == *wanted || class.strip_suffix(wanted).is_some_and(|rest| rest.ends_with('.'))
         };
         let is_wanted =
-            |at: &RecordAt| self.oid.is_none_or(|oid| at.oid.0 == oid) && is_of_class(at);
+            |at: &TxRecordLocation| self.oid.is_none_or(|oid| at.oid.0 == oid) && is_of_class(at);
         (self.oid.is_none() && self.class.is_none()) || records.iter().any(is_wanted)
     }
 }
@@ -93,7 +98,7 @@ struct TransactionJsonRow {
 impl TransactionJsonRow {
     fn chained(offset: u64, objects: usize, meta: &TxMeta, tip: &Tip) -> TransactionJsonRow {
         let generation = match meta.kind {
-            Kind::Seal(info) => Some(info.generation.0),
+            TransactionKind::Seal(info) => Some(info.generation.0),
             _ => None,
         };
         TransactionJsonRow {
@@ -170,16 +175,19 @@ pub fn log(args: &Args) -> Result<()> {
     Ok(())
 }
 
-fn print<'a>(rows: impl Iterator<Item = &'a TransactionJsonRow>, output: Output) -> Result<()> {
+fn print<'a>(
+    rows: impl Iterator<Item = &'a TransactionJsonRow>,
+    output: OutputFormat,
+) -> Result<()> {
     let mut out = EscapingWriter(io::BufWriter::new(io::stdout().lock()));
     match output {
-        Output::Json => {
+        OutputFormat::Json => {
             for row in rows {
                 let line = serde_json::to_string(row).context("write a row as JSON")?;
                 writeln!(out, "{line}")?;
             }
         }
-        Output::Table => {
+        OutputFormat::Table => {
             let mut table = comfy_table::Table::new();
             table.load_preset(comfy_table::presets::NOTHING);
             table.set_header(["SEQ", "EPOCH", "KIND", "TIME", "OBJECTS", "BYTES", "CHAIN"]);

@@ -11,7 +11,7 @@ use std::{fs, io};
 
 use anyhow::{Context, Result, bail};
 use indicatif::HumanBytes;
-use packmaster_core::pack::Build;
+use packmaster_core::pack::BuildBaseJob;
 use packmaster_core::storage::Disk;
 use packmaster_core::storage::task::CURRENT;
 use packmaster_server::disk::posix::PosixDisk;
@@ -35,7 +35,7 @@ pub(super) fn pack(file: &Path) -> Result<()> {
     let before_bytes = open.len()?;
     let fresh = format!("{name}.pack");
     // The partial file is useless. If it cannot be removed, the next pack replaces it.
-    let built = run(Build::whole(name.to_owned(), fresh.clone()), &disk)
+    let built = run(BuildBaseJob::whole(name.to_owned(), fresh.clone()), &disk)
         .inspect_err(|_| _ = disk.remove(&fresh))?;
     let kept = take_the_name(&disk, dir, name, &fresh)?;
     outln!(

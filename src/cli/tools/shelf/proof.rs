@@ -14,7 +14,7 @@ use std::thread;
 use anyhow::Result;
 use indicatif::ProgressBar;
 use packmaster_core::shelf::{
-    Progress, Scan, ScanItem, ScanResult, check_chain, split_transactions,
+    Scan, ScanItem, ScanResult, ScanStepResult, check_chain, split_transactions,
 };
 use packmaster_core::storage::{DiskError, DiskFile};
 use packmaster_core::types::{Chain, Tip};
@@ -33,12 +33,12 @@ pub struct FileVerificationResult {
     pub scan: Scan,
     pub end: ScanResult,
     /// The parts that do not match their hashes, in the order of the file.
-    pub bad: Vec<Mismatch>,
+    pub bad: Vec<HashMismatch>,
 }
 
 /// A part of a file that does not match its hash.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Mismatch {
+pub enum HashMismatch {
     /// Something before this seal is damaged.
     Base {
         seal: Range<u64>,
@@ -48,17 +48,17 @@ pub enum Mismatch {
     },
 }
 
-impl Mismatch {
+impl HashMismatch {
     fn offset(&self) -> u64 {
         match self {
-            Mismatch::Base { seal } => seal.start,
-            Mismatch::Transaction { offset } => *offset,
+            HashMismatch::Base { seal } => seal.start,
+            HashMismatch::Transaction { offset } => *offset,
         }
     }
 }
 
 /// Messages to the thread that verifies the seals, by hashing the file from its beginning.
-enum HashMessage {
+enum SealHasherMessage {
     /// The next seal comes after this offset.
     Offset(u64),
     Seal(u64, Tip),
@@ -96,7 +96,7 @@ pub fn prove(
         Ok::<_, anyhow::Error>((end?, bad))
     })?;
     bar.finish_and_clear();
-    bad.sort_by_key(Mismatch::offset);
+    bad.sort_by_key(HashMismatch::offset);
     Ok(FileVerificationResult { scan, end, bad })
 }
 
@@ -104,7 +104,7 @@ pub fn prove(
 fn read(
     scan: &mut Scan,
     ends_in_chain: bool,
-    seals: &Sender<HashMessage>,
+    seals: &Sender<SealHasherMessage>,
     runs: &Sender<TransactionRun>,
     visit: &mut dyn FnMut(ScanItem<'_>),
 ) -> Result<ScanResult> {
@@ -125,7 +125,7 @@ fn read(
             match &found {
                 ScanItem::Seal { offset, tip, .. } => {
                     hand_out(&mut run, tip);
-                    let _ = seals.send(HashMessage::Seal(*offset, *tip));
+                    let _ = seals.send(SealHasherMessage::Seal(*offset, *tip));
                     last = *tip;
                 }
                 ScanItem::Chained { tip, .. } => {
@@ -140,12 +140,12 @@ fn read(
             visit(found);
         });
         if scan.sealed().is_none() && ends_in_chain {
-            let _ = seals.send(HashMessage::Offset(scan.position().0));
+            let _ = seals.send(SealHasherMessage::Offset(scan.position().0));
         }
         match progress {
-            Ok(Progress::More) => {}
-            Ok(Progress::Stopped) => unreachable!("it was not told to stop"),
-            Ok(Progress::End(end)) => {
+            Ok(ScanStepResult::More) => {}
+            Ok(ScanStepResult::Stopped) => unreachable!("it was not told to stop"),
+            Ok(ScanStepResult::End(end)) => {
                 hand_out(&mut run, &last);
                 return Ok(end);
             }
@@ -156,14 +156,14 @@ fn read(
 
 fn prove_seals(
     file: &Arc<dyn DiskFile>,
-    seals: &Receiver<HashMessage>,
+    seals: &Receiver<SealHasherMessage>,
     bar: &ProgressBar,
-) -> Result<Vec<Mismatch>, DiskError> {
+) -> Result<Vec<HashMismatch>, DiskError> {
     let (mut sha, mut at, mut bad) = (Sha1::new(), 0, Vec::new());
     let mut bytes = vec![0; HASH_BYTES as usize];
     for before in seals {
         let upto = match &before {
-            HashMessage::Offset(offset) | HashMessage::Seal(offset, _) => *offset,
+            SealHasherMessage::Offset(offset) | SealHasherMessage::Seal(offset, _) => *offset,
         };
         while at < upto {
             let piece = &mut bytes[..(upto - at).min(HASH_BYTES) as usize];
@@ -172,12 +172,12 @@ fn prove_seals(
             at += piece.len() as u64;
             bar.inc(piece.len() as u64);
         }
-        if let HashMessage::Seal(offset, tip) = before {
+        if let SealHasherMessage::Seal(offset, tip) = before {
             let mut seal = vec![0; (tip.offset - offset) as usize];
             file.read_at(offset, &mut seal)?;
             let hash = Chain(sha.clone().finalize().into());
             if check_chain(&hash, &seal, &tip.chain).is_err() {
-                bad.push(Mismatch::Base { seal: offset..tip.offset });
+                bad.push(HashMismatch::Base { seal: offset..tip.offset });
             }
         }
     }
@@ -188,7 +188,7 @@ fn prove_runs(
     file: &Arc<dyn DiskFile>,
     runs: &Mutex<Receiver<TransactionRun>>,
     bar: &ProgressBar,
-) -> Result<Vec<Mismatch>, DiskError> {
+) -> Result<Vec<HashMismatch>, DiskError> {
     let mut bad = Vec::new();
     loop {
         let next = lock(runs).recv();
@@ -200,7 +200,7 @@ fn prove_runs(
             let chain = transaction.ok().and_then(|tx| Some((tx, Chain(*tx.last_chunk()?))));
             let Some((tx, chain)) = chain else { break };
             if check_chain(&before, tx, &chain).is_err() {
-                bad.push(Mismatch::Transaction { offset });
+                bad.push(HashMismatch::Transaction { offset });
             }
             (before, offset) = (chain, offset + tx.len() as u64);
         }
@@ -241,7 +241,7 @@ mod tests {
         for nth in [1, 3] {
             bad[ends[nth] as usize + 100] ^= 4;
         }
-        let at = |nth: usize| Mismatch::Transaction { offset: ends[nth] };
+        let at = |nth: usize| HashMismatch::Transaction { offset: ends[nth] };
         assert_eq!(prove(&bad), [at(1), at(3)]);
         // A damaged chain affects its own transaction and the next one.
         let mut bad = good.clone();
@@ -249,7 +249,10 @@ mod tests {
         assert_eq!(prove(&bad), [at(1), at(2)]);
         let mut bad = good.clone();
         bad[ends[0] as usize - 1] ^= 1;
-        assert!(matches!(prove(&bad)[..], [Mismatch::Base { .. }, Mismatch::Transaction { .. }]));
+        assert!(matches!(
+            prove(&bad)[..],
+            [HashMismatch::Base { .. }, HashMismatch::Transaction { .. }]
+        ));
     }
 
     /// Stock Durus has appended to the file, and it was adopted again. The second seal covers everything before it.

@@ -13,7 +13,7 @@ use packmaster_server::salvage::{DamagedFileReader, SalvagedFileContent};
 use packmaster_server::terminal::EscapingWriter;
 use serde_json::json;
 
-use super::Output;
+use super::OutputFormat;
 use super::export::part;
 use crate::tools::destination::check_new_file;
 use crate::tools::place;
@@ -28,8 +28,8 @@ pub struct Args {
     #[arg(long, value_name = "LOSS")]
     accept_loss: Option<String>,
     /// Format of standard output
-    #[arg(long, value_enum, default_value_t = Output::Table)]
-    output: Output,
+    #[arg(long, value_enum, default_value_t = OutputFormat::Table)]
+    output: OutputFormat,
 }
 
 pub fn salvage(args: &Args) -> Result<()> {
@@ -79,8 +79,8 @@ pub fn salvage(args: &Args) -> Result<()> {
     });
     json["next"] = json!(next);
     match args.output {
-        Output::Table => writeln!(EscapingWriter(io::stdout().lock()), "{text}")?,
-        Output::Json => writeln!(EscapingWriter(io::stdout().lock()), "{json:#}")?,
+        OutputFormat::Table => writeln!(EscapingWriter(io::stdout().lock()), "{text}")?,
+        OutputFormat::Json => writeln!(EscapingWriter(io::stdout().lock()), "{json:#}")?,
     }
     if writes && !is_accepted {
         bail!(

@@ -21,7 +21,7 @@ use packmaster_server::errln;
 use packmaster_server::terminal::EscapingWriter;
 
 use super::past::{self, PointInTime, class_of};
-use super::proof::{FileVerificationResult, Mismatch, prove};
+use super::proof::{FileVerificationResult, HashMismatch, prove};
 use super::{progress_bar, scan_at};
 use crate::tools::{error_text, open_read_only, place};
 
@@ -46,7 +46,7 @@ pub struct Args {
 
 /// The result of `verify`.
 #[derive(Debug)]
-pub struct Examined {
+pub struct FileDiagnosis {
     /// The condition of the file, in a few words.
     pub verdict: String,
     /// What the file contains.
@@ -90,11 +90,11 @@ impl FileContentSummary {
 }
 
 /// Reads and verifies a whole file. Returns an error if it cannot be read or is corrupt.
-pub fn examine(disk: &dyn Disk, name: &str) -> Result<Examined> {
+pub fn examine(disk: &dyn Disk, name: &str) -> Result<FileDiagnosis> {
     examined(&disk.open(name)?, &ProgressBar::hidden())
 }
 
-fn examined(file: &Arc<dyn DiskFile>, bar: &ProgressBar) -> Result<Examined> {
+fn examined(file: &Arc<dyn DiskFile>, bar: &ProgressBar) -> Result<FileDiagnosis> {
     let mut counts = FileContentSummary::default();
     let (scan, end) = match prove(file, bar, &mut |found| counts.add(&found)) {
         Ok(FileVerificationResult { scan, end, bad }) if bad.is_empty() => (scan, end),
@@ -116,7 +116,7 @@ fn examined(file: &Arc<dyn DiskFile>, bar: &ProgressBar) -> Result<Examined> {
         _ => format!("a plain Durus file, {objects} object records"),
     };
     let (verdict, next) = diagnose(&scan, &end);
-    Ok(Examined { verdict, state, next })
+    Ok(FileDiagnosis { verdict, state, next })
 }
 
 /// The state of a file in a few words, and what to do with it.
@@ -144,7 +144,7 @@ pub fn verify(args: &Args) -> Result<u8> {
     let Args { file: path, restore_check } = args;
     let file = open_read_only(path)?;
     let mut out = EscapingWriter(io::stdout().lock());
-    let Examined { verdict, state, next } = match examined(&file, &progress_bar()) {
+    let FileDiagnosis { verdict, state, next } = match examined(&file, &progress_bar()) {
         Err(error) => match error.downcast_ref() {
             Some(ShelfError::Corrupt { offset, seq, .. }) => {
                 errln!("{}", error_text(&error));
@@ -233,14 +233,14 @@ fn tell_damage(
             repairs_itself = true;
             for bad in &bad {
                 let (line, is_one_bit) = match bad {
-                    Mismatch::Transaction { offset } => tell_transaction(file, *offset)?,
-                    Mismatch::Base { seal } => (tell_base(path, file, seal)?, false),
+                    HashMismatch::Transaction { offset } => tell_transaction(file, *offset)?,
+                    HashMismatch::Base { seal } => (tell_base(path, file, seal)?, false),
                 };
                 repairs_itself &= is_one_bit;
                 lines.push(line);
             }
             tell_some(&lines, out)?;
-            let base = bad.iter().any(|bad| matches!(bad, Mismatch::Base { .. }));
+            let base = bad.iter().any(|bad| matches!(bad, HashMismatch::Base { .. }));
             let good = transactions - (bad.len() - usize::from(base)) as u64;
             let base = if base { "" } else { "the packed part and " };
             if transactions > 0 {
@@ -284,7 +284,7 @@ fn tell_transaction(file: &Arc<dyn DiskFile>, offset: u64) -> Result<(String, bo
     };
     let what = match parse(&bytes) {
         Ok(tx) => {
-            let named = |at: &packmaster_core::shelf::RecordAt| {
+            let named = |at: &packmaster_core::shelf::TxRecordLocation| {
                 format!("{} ({})", at.oid, class_of(at.record(&bytes)).unwrap_or_default())
             };
             let objects: Vec<String> = tx.records.iter().take(SHOWN).map(named).collect();

@@ -12,7 +12,7 @@ use packmaster_server::terminal::EscapingWriter;
 use serde_json::json;
 
 use super::past::{PointInTime, class_of, oid};
-use super::{Output, progress_bar, scan_at};
+use super::{OutputFormat, progress_bar, scan_at};
 use crate::tools::open_read_only;
 
 #[derive(Debug, clap::Args)]
@@ -24,8 +24,8 @@ pub struct Args {
     #[command(flatten)]
     at: PointInTime,
     /// Format of standard output
-    #[arg(long, value_enum, default_value_t = Output::Table)]
-    output: Output,
+    #[arg(long, value_enum, default_value_t = OutputFormat::Table)]
+    output: OutputFormat,
 }
 
 /// One state of an object.
@@ -108,7 +108,7 @@ pub fn show(args: &Args) -> Result<()> {
     let (class, lines) = version.lines();
     let refs: Vec<u64> = refs(&version.record)?.map(|oid| oid.0).collect();
     let mut out = EscapingWriter(io::stdout().lock());
-    if args.output == Output::Json {
+    if args.output == OutputFormat::Json {
         let (seq, time, bytes) = (version.seq, &version.time, version.record.len());
         let object = json!({
             "oid": args.oid, "class": class, "seq": seq, "time": time, "bytes": bytes, "refs": refs, "state": lines,
@@ -136,7 +136,7 @@ pub fn history(args: &Args) -> Result<()> {
     let mut out = EscapingWriter(io::BufWriter::new(io::stdout().lock()));
     for version in versions(args)? {
         let (class, bytes) = (class_of(&version.record)?, version.record.len());
-        if args.output == Output::Json {
+        if args.output == OutputFormat::Json {
             let (seq, epoch, time) = (version.seq, version.epoch, &version.time);
             let row = json!({"oid": args.oid, "class": class, "seq": seq, "epoch": epoch, "time": time,
                 "bytes": bytes});
@@ -163,7 +163,7 @@ pub fn blame(args: &Args) -> Result<()> {
     let mut out = EscapingWriter(io::BufWriter::new(io::stdout().lock()));
     for (nth, line) in blamed {
         let version = &versions[nth];
-        if args.output == Output::Json {
+        if args.output == OutputFormat::Json {
             let row = json!({"seq": version.seq, "time": version.time, "line": line});
             writeln!(out, "{row}")?;
         } else {
@@ -194,7 +194,7 @@ mod tests {
             file: dir.path().join("site.durus"),
             oid: 0,
             at: PointInTime::at_seq(at_seq),
-            output: Output::Table,
+            output: OutputFormat::Table,
         };
         let found = versions(&args(3))?;
         assert_eq!(found.iter().map(|version| version.seq).collect::<Vec<_>>(), [Some(1), Some(3)]);

@@ -27,7 +27,7 @@ pub struct ScrubStatus {
 
 /// Files of a node that were removed, renamed or replaced while its process ran (`storage::file_check`).
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct FilesStatus {
+pub struct MissingFilesStatus {
     /// Files recreated since the node's process started.
     pub restored: u64,
     /// Why the node's data file cannot be recreated, so that nothing written to it counts; `null` if it exists.
@@ -38,7 +38,7 @@ pub struct FilesStatus {
 
 /// Damage that reads have found in a node's data files since its process started.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct RotStatus {
+pub struct CorruptionStatus {
     /// Number of damaged blocks of 4 KiB.
     pub found_blocks: u64,
     /// Blocks that were rewritten with verified bytes.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::integrity::{FilesStatus, RotStatus, ScrubStatus, VerifiedPosition};
+use super::integrity::{CorruptionStatus, MissingFilesStatus, ScrubStatus, VerifiedPosition};
 use super::rebase::RebaseStatus;
 
 /// The `state` of a member that waits for `ctl member replace`.
@@ -106,13 +106,13 @@ pub struct NodeStatus {
     pub odd_build: Option<String>,
     /// Implausible messages in this node's name, as other nodes report them. They were ignored.
     #[serde(default)]
-    pub disbelieved: Vec<OddityStatus>,
+    pub disbelieved: Vec<NodeAnomalyStatus>,
     /// Damage that reads have found in its data files since its process started.
     #[serde(default)]
-    pub rot: RotStatus,
+    pub rot: CorruptionStatus,
     /// Files that were removed, renamed or replaced while its process ran.
     #[serde(default)]
-    pub files: FilesStatus,
+    pub files: MissingFilesStatus,
     /// The node's data directory, on its own host; `null` if it has not reported it.
     #[serde(default)]
     pub data_dir: Option<String>,
@@ -179,7 +179,7 @@ pub struct CertificateStatus {
 
 /// Something unusual about a node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct OddityStatus {
+pub struct NodeAnomalyStatus {
     /// The member that has noticed it.
     pub seen_by: String,
     /// `number`: a message in its name has an implausible number; `stranger`: another process claims to be this node;

@@ -24,12 +24,12 @@ pub struct PackStatus {
     /// Length of the new base; `null` until a node has built it.
     pub base_bytes: Option<u64>,
     /// The progress of each node.
-    pub nodes: Vec<PackNode>,
+    pub nodes: Vec<NodePackProgress>,
 }
 
 /// How far one node has come with the pack in progress.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct PackNode {
+pub struct NodePackProgress {
     /// The member's name.
     pub name: String,
     /// `waiting`, `mark`, `build`, `verify`, `rechain`, `ready`, `differs: ...`, `failed: ...` or `unknown`.

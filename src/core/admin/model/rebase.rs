@@ -22,7 +22,7 @@ pub struct RebaseStatus {
     /// The last completed rebase; `null` if there was none since the node started.
     pub last: Option<LastRebase>,
     /// The rebase in progress.
-    pub now: Option<RebaseNow>,
+    pub now: Option<RunningRebaseStatus>,
 }
 
 /// How often a node has rebased with one method since it started, and how much data it has fetched for that.
@@ -52,7 +52,7 @@ pub struct LastRebase {
 
 /// A rebase in progress on a node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct RebaseNow {
+pub struct RunningRebaseStatus {
     /// `local`, `tail` or `base`; see [`RebaseStatus`].
     pub method: String,
     /// Deprecated: the name of `method` in 0.1.0.

@@ -39,8 +39,8 @@ fn late_heartbeats_are_tolerated_up_to_the_limit() {
     heard(&mut view, 2).age_ms = CUT_OFF_MS;
     view.silence_ms = 60_000;
     let cut_off = status(&view);
-    assert_eq!(is_master(&cut_off), Err(Unavailable::Isolated(Isolation::NoMajority)));
-    assert_eq!(is_slave(&cut_off, None), Err(Unavailable::IsMaster));
+    assert_eq!(is_master(&cut_off), Err(ReadinessFailure::Isolated(IsolationReason::NoMajority)));
+    assert_eq!(is_slave(&cut_off, None), Err(ReadinessFailure::IsMaster));
     assert_eq!(is_sound(&cut_off), Ok("sound"));
     view.beat_ms = CUT_OFF_MS;
     assert_eq!(is_ready(&status(&view)), Ok("ready"), "only one heartbeat is missing");
@@ -52,9 +52,9 @@ fn voters_that_take_no_part_or_have_gone_on_do_not_count() {
     heard(&mut view, 2).beat.takes_part = false;
     assert_eq!(isolation(&view), None);
     heard(&mut view, 3).beat.promised = 1;
-    assert_eq!(isolation(&view), Some(Isolation::Superseded));
+    assert_eq!(isolation(&view), Some(IsolationReason::Superseded));
     heard(&mut view, 3).beat.takes_part = false;
-    assert_eq!(isolation(&view), Some(Isolation::NoMajority));
+    assert_eq!(isolation(&view), Some(IsolationReason::NoMajority));
 }
 
 #[test]

@@ -5,7 +5,7 @@ use packmaster_proto::control::OddityKind;
 
 use super::{WIDTH, bytes, plain_table, seconds, shorten};
 use crate::admin::certificate::expiry_text;
-use crate::admin::model::{NodeStatus, PackNode, PackStatus, Status, Verdict};
+use crate::admin::model::{NodePackProgress, NodeStatus, PackStatus, Status, Verdict};
 use crate::admin::shell::printable;
 use crate::admin::summary::after_headline;
 use crate::admin::words::NodeRole;
@@ -350,7 +350,7 @@ pub fn pack_nodes(pack: &PackStatus) -> Table {
 
 /// The progress of all nodes in one line, for logs.
 pub fn pack_nodes_line(pack: &PackStatus) -> String {
-    let node = |node: &PackNode| match (node.total_bytes, node.seconds_left) {
+    let node = |node: &NodePackProgress| match (node.total_bytes, node.seconds_left) {
         (Some(_), Some(left)) => format!(
             "{} {} {:.0}% at {}, {} left",
             node.name,

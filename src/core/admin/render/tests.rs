@@ -2,8 +2,8 @@ use super::*;
 use crate::admin::glance;
 use crate::admin::history::{Decision, History};
 use crate::admin::model::{
-    GenerationStatus, IfMasterDied, NodeStatus, OddityStatus, PackNode, PackStatus,
-    PassedOverCandidate, Phase, Status, Verdict,
+    ElectionPhaseStatus, GenerationStatus, IfMasterDied, NodeAnomalyStatus, NodePackProgress,
+    NodeStatus, PackStatus, PassedOverCandidate, Status, Verdict,
 };
 
 /// The status with its broken lines joined. Each of them must fit.
@@ -67,7 +67,7 @@ fn three() -> Status {
         nodes: vec![node("n1"), node("n2"), node("n3")],
         next: vec!["packmaster ctl pack".into()],
         answered_by: "n2".into(),
-        phase: Phase::Open,
+        phase: ElectionPhaseStatus::Open,
         decisions: 3,
     }
 }
@@ -158,7 +158,7 @@ fn the_summary_does_not_repeat_the_headline() {
 #[test]
 fn open_peer_ports_are_named() {
     let mut told = three();
-    let open = |by: &str| OddityStatus {
+    let open = |by: &str| NodeAnomalyStatus {
         seen_by: by.into(),
         kind: "unprotected".into(),
         what: "0.0.0.0:3972".into(),
@@ -182,7 +182,7 @@ fn a_cluster_without_master_or_generation_renders() {
 }
 
 fn pack() -> PackStatus {
-    let node = |name: &str, phase: &str, percent| PackNode {
+    let node = |name: &str, phase: &str, percent| NodePackProgress {
         name: name.into(),
         phase: phase.into(),
         percent,
@@ -191,7 +191,7 @@ fn pack() -> PackStatus {
         bytes_per_s: 0,
         seconds_left: None,
     };
-    let at_work = PackNode {
+    let at_work = NodePackProgress {
         done_bytes: 41 << 20,
         total_bytes: Some(100 << 20),
         bytes_per_s: 12_300_000,

@@ -100,7 +100,7 @@ fn all_in_step_is_healthy() {
     assert_eq!(status.survives_failures, 1);
     assert_eq!(status.master.as_deref(), Some("n1"));
     assert_eq!(status.raft_leader.as_deref(), Some("n2"));
-    assert_eq!(status.phase, Phase::Open);
+    assert_eq!(status.phase, ElectionPhaseStatus::Open);
     assert_eq!(status.answered_by, "n2");
     assert_eq!(status.if_master_died.winner.as_deref(), Some("n2"));
     assert!(why(&status, "n3").contains("comes first by number"));
@@ -239,20 +239,20 @@ fn phases_of_an_election_are_distinguished() {
     view.state.opened = false;
     edit(&mut view, 1).open = false;
     let told = status(&view);
-    assert_eq!((told.phase, told.verdict), (Phase::Elected, Verdict::Unavailable));
+    assert_eq!((told.phase, told.verdict), (ElectionPhaseStatus::Elected, Verdict::Unavailable));
     assert!(told.summary.contains("does not take commits yet"), "{}", told.summary);
 
     view.state.fencing = Some(FenceCommand { epoch: 8, ..Default::default() });
     view.state.epoch = 8;
     let told = status(&view);
-    assert_eq!((told.phase, told.epoch), (Phase::Fencing, 8));
+    assert_eq!((told.phase, told.epoch), (ElectionPhaseStatus::Fencing, 8));
     assert!(told.summary.contains("the election for epoch 8 has begun"), "{}", told.summary);
     assert_eq!(told.node("n1").unwrap().role, "slave", "fenced out");
 
     view.state.fencing = None;
     view.state.mastership = None;
     let told = status(&view);
-    assert_eq!(told.phase, Phase::None);
+    assert_eq!(told.phase, ElectionPhaseStatus::None);
     assert!(told.summary.contains("no master was elected yet"), "{}", told.summary);
 }
 

@@ -229,7 +229,7 @@ fn pause(paused: bool) -> Kind {
 #[test]
 fn a_new_cluster_elects_its_first_master() {
     let mut trace = Trace::new();
-    assert_eq!(trace.state.phase(), Phase::None);
+    assert_eq!(trace.state.phase(), ElectionPhase::None);
     assert_eq!(trace.state.voters(), [1, 2, 3].map(NodeId));
     trace.no(elect(0, 1, first()), "not being fenced");
     trace.no(opened(0, 5), "does not wait");
@@ -241,7 +241,7 @@ fn a_new_cluster_elects_its_first_master() {
     trace.no(fence(1, Reason::None), "unknown reason 0");
 
     trace.ok(fence(1, Reason::Bootstrap));
-    assert_eq!(trace.state.phase(), Phase::Fencing { epoch: Epoch(1) });
+    assert_eq!(trace.state.phase(), ElectionPhase::Fencing { epoch: Epoch(1) });
     assert_eq!(trace.state.master(), None);
     trace.no(fence(1, Reason::Bootstrap), "cannot follow epoch 1");
     trace.no_on(Epoch(0), fence(2, Reason::Bootstrap), "decided in epoch 0");
@@ -249,7 +249,7 @@ fn a_new_cluster_elects_its_first_master() {
     trace.no(oids(1, 100), "no master");
 
     trace.ok(elect(1, 1, first()));
-    assert_eq!(trace.state.phase(), Phase::Elected { opened: false });
+    assert_eq!(trace.state.phase(), ElectionPhase::Elected { opened: false });
     assert_eq!(trace.state.master(), Some((NodeId(1), BootId(77))));
     assert_eq!(trace.state.generation().unwrap().base_hash, Chain([1; 20]));
     trace.no(elect(1, 2, first()), "epoch 1 is not being fenced");

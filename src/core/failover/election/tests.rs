@@ -5,7 +5,7 @@ use super::*;
 use crate::failover::fixture::ControllerFixture;
 
 /// Epoch 2 is fenced. Node 1 was the master of epoch 1.
-fn fenced() -> (State, Fencing) {
+fn fenced() -> (State, PendingElection) {
     let mut fixture = ControllerFixture::new();
     let reason = Reason::MasterDead.into();
     fixture.ok(Kind::Fence(pb::FenceCommand { epoch: 2, reason, ..Default::default() }));

@@ -51,14 +51,14 @@ const OPEN_MAX: usize = 1000;
 /// that was changed since, or to the master of a later epoch. In these cases it is refused, and the administrator must
 /// look again.
 #[derive(Default, Serialize, Deserialize)]
-pub struct Admin {
+pub struct AdminRequestHandler {
     /// The last number in use. A request gets a new number each time it is given to a leader.
     count: u64,
     open: BTreeMap<u64, PendingAdminRequest>,
     heard: ForwardedRequests,
 }
 
-impl Admin {
+impl AdminRequestHandler {
     pub fn has_open(&self) -> bool {
         !self.open.is_empty()
     }
@@ -146,7 +146,7 @@ fn is_ours(asked: &Asked, cx: &Context) -> bool {
     asked.node == cx.setup.id.0 && asked.boot == cx.setup.boot.0
 }
 
-impl Admin {
+impl AdminRequestHandler {
     /// Handles an administrator's request. If this node cannot answer it alone, the request waits for the Raft leader.
     pub fn on_admin(&mut self, request: u64, message: AdminRequest, own: &Beat, cx: &mut Context) {
         if let Some(why) = knows_no_decision(cx).filter(|_| !is_status(&message)) {

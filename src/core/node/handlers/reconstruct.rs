@@ -38,7 +38,7 @@ use crate::shelf::reconstruct::{
 use crate::storage::CHECK_BLOCK;
 use crate::storage::block_repair::{BlockPatch, RepairOutcome};
 use crate::storage::set_aside::SetAsideFile;
-use crate::storage::task::{DiskTask, TaskDone};
+use crate::storage::task::{DiskTask, DiskTaskResult};
 use crate::types::{NodeId, Now};
 
 /// An attempt reads the whole file on every node, so the pause after it grows by 1 ms for each this many bytes.
@@ -48,13 +48,13 @@ const REPEATS_MAX: u32 = 3;
 
 /// The handler that reconstructs this node's damaged file, and compares blocks for other nodes that do the same.
 #[derive(Default, Serialize, Deserialize)]
-pub(in crate::node) struct Reconstruction {
+pub(in crate::node) struct FileReconstructor {
     /// The file that a start has put aside, while this node recovers.
     kept: Option<SetAsideFile>,
     /// None while nothing needs to be reconstructed.
     pause: Option<ReconstructionBackoff>,
     attempt: Option<ReconstructionAttempt>,
-    lending: compare_server::CompareServer,
+    lending: compare_server::BlockCompareServer,
 }
 
 /// The backoff before the next attempt, and what the failed attempts have shown.
@@ -140,9 +140,9 @@ fn has_sound_master(cx: &Context) -> bool {
     beat.is_some_and(|beat| beat.open && eligible::damage(beat).is_none())
 }
 
-impl Reconstruction {
-    pub(in crate::node) fn new(kept: Option<SetAsideFile>) -> Reconstruction {
-        Reconstruction { kept, ..Reconstruction::default() }
+impl FileReconstructor {
+    pub(in crate::node) fn new(kept: Option<SetAsideFile>) -> FileReconstructor {
+        FileReconstructor { kept, ..FileReconstructor::default() }
     }
 
     pub(in crate::node) fn poll_reconstruction(&mut self, cx: &mut Context) {
@@ -376,7 +376,12 @@ impl Reconstruction {
     }
 
     /// The disk has written the reconstructed blocks of the current file, or has failed to.
-    pub(in crate::node) fn on_written(&mut self, done: u64, result: TaskDone, cx: &mut Context) {
+    pub(in crate::node) fn on_written(
+        &mut self,
+        done: u64,
+        result: DiskTaskResult,
+        cx: &mut Context,
+    ) {
         let Some(ReconstructionAttempt {
             damaged,
             stage: ReconstructionStage::Writing { task, blocks },
@@ -388,7 +393,7 @@ impl Reconstruction {
         if *task != done {
             return;
         }
-        if !matches!(result, TaskDone::Mended(RepairOutcome::Done)) {
+        if !matches!(result, DiskTaskResult::Mended(RepairOutcome::Done)) {
             return self.fail(cx);
         }
         slog::warn!(cx.log, "damaged blocks are reconstructed from the damaged files of other nodes; the old bytes are \

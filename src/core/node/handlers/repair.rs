@@ -34,7 +34,7 @@ use std::collections::BTreeSet;
 use block_server::BlockServer;
 #[cfg(test)]
 use block_server::REPAIR_BYTES_MAX;
-use examine::ExaminationProgress;
+use examine::DamageExaminationProgress;
 use serde::{Deserialize, Serialize};
 use task::{RepairTask, new_case};
 
@@ -45,7 +45,7 @@ use crate::types::NodeId;
 #[derive(Default, Serialize, Deserialize)]
 pub(in crate::node) struct BlockRepair {
     case: Option<RepairTask>,
-    examining: ExaminationProgress,
+    examining: DamageExaminationProgress,
     lending: BlockServer,
 }
 

@@ -18,7 +18,7 @@ use crate::control::Refusal;
 use crate::delays::SCRUB_AGAIN_MS;
 use crate::node::state::{Action, Context, JobDone, JobPurpose, jobs, local_file, members};
 use crate::pack::{Job, JobError, JobOutcome, JobRateLimits};
-use crate::shelf::{INDEX, ShelfError, Verify, VerifySummary};
+use crate::shelf::{FileChainVerifier, INDEX, ShelfError, VerifySummary};
 use crate::types::{Generation, Now, Seq, Tip};
 
 /// The handler that schedules scrub passes, and keeps their results.
@@ -208,7 +208,7 @@ impl ScrubScheduler {
         let Ok(Some(until)) = cx.file.shelf().tip_at(seq) else { return };
         let paced = !std::mem::take(&mut self.asked);
         self.waits = None;
-        let verify = Box::new(Verify::new(cx.file.shelf().name().to_owned(), until));
+        let verify = Box::new(FileChainVerifier::new(cx.file.shelf().name().to_owned(), until));
         let job = jobs::start_job(JobPurpose::Scrub, Job::Verify { verify, paced }, cx);
         let is_owed = self.can_begin_owed(cx);
         self.running =

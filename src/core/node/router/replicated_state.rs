@@ -3,7 +3,7 @@
 use packmaster_proto::control::command::Kind as CommandKind;
 
 use super::Core;
-use crate::control::{ApplyOutcome, Mastership, Phase, State};
+use crate::control::{ApplyOutcome, ElectionPhase, Mastership, State};
 use crate::node::state::{consensus, members, voter};
 use crate::types::Epoch;
 
@@ -92,15 +92,15 @@ impl Core {
             return;
         }
         match self.cx.control.phase() {
-            Phase::None => {}
-            Phase::Fencing { epoch } => {
+            ElectionPhase::None => {}
+            ElectionPhase::Fencing { epoch } => {
                 if epoch > self.cx.voter.promised() {
                     self.role.promise(epoch, &mut self.cx);
                     self.on_events();
                 }
                 self.role.report_to_leader(&mut self.cx);
             }
-            Phase::Elected { .. } => {
+            ElectionPhase::Elected { .. } => {
                 let elected = self.cx.control.mastership().expect("a master was elected").clone();
                 if known != Some(elected.epoch) {
                     self.on_elected(&elected);

@@ -72,10 +72,10 @@ fn writes_that_finish_in_one_round_are_acknowledged_once() {
             ..pb::Append::default()
         })
     };
-    let opening = round(&mut core, now, vec![next(shelf::Kind::EpochStart, &[])]);
+    let opening = round(&mut core, now, vec![next(shelf::TransactionKind::EpochStart, &[])]);
     carry_out(&mut core, now, opening);
 
-    let appends = (0..3).map(|_| next(shelf::Kind::Commit, &[(0, b"root", &[])]));
+    let appends = (0..3).map(|_| next(shelf::TransactionKind::Commit, &[(0, b"root", &[])]));
     let tasks = round(&mut core, now, appends.collect()).into_iter().filter_map(|it| match it {
         Action::Disk { task, work } => Some((task, work)),
         _ => None,

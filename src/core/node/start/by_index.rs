@@ -9,7 +9,7 @@ use slog::Logger;
 use super::{StartError, at, remember};
 use crate::durus::CommitChecker;
 use crate::node::state::Setup;
-use crate::shelf::{INDEX, INDEX_UNFINISHED, Opened, Shelf};
+use crate::shelf::{INDEX, INDEX_UNFINISHED, OpenedShelf, Shelf};
 use crate::storage::task::{CURRENT, RECOVERING};
 use crate::storage::{Disk, DiskError, DiskFile, set_aside, synced};
 use crate::types::Now;
@@ -35,7 +35,7 @@ pub(super) fn open(
         disk.remove(INDEX)?;
         return Ok(None);
     };
-    let (Opened { shelf, torn }, checker) = match try_open(disk, &name) {
+    let (OpenedShelf { shelf, torn }, checker) = match try_open(disk, &name) {
         Ok(opened) => opened,
         Err(why) => {
             slog::info!(log, "the saved index is not used: the whole data file is verified"; "why" => %why);
@@ -81,7 +81,7 @@ enum IndexRejection {
 
 /// Opens the file from its index, and writes nothing. Reads every part of the prefix that the rest of the start needs,
 /// so that damage in the prefix cannot stop the start later.
-fn try_open(disk: &dyn Disk, name: &str) -> Result<(Opened, CommitChecker), IndexRejection> {
+fn try_open(disk: &dyn Disk, name: &str) -> Result<(OpenedShelf, CommitChecker), IndexRejection> {
     let opened = Shelf::open_by_index(disk, name)?.ok_or(IndexRejection::Unfit)?;
     let shelf = &opened.shelf;
     let noted = synced::noted(disk, shelf.generation())?;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{StartError, at, links};
 use crate::mutants::{self, Mutant};
 use crate::shelf::reconstruct::flipped_bit;
-use crate::shelf::{self, Hashing, Opened, Shelf, ShelfError};
+use crate::shelf::{self, IncrementalSha1, OpenedShelf, Shelf, ShelfError};
 use crate::storage::block_repair::read_unchecked;
 use crate::storage::loss::{self, LossBound};
 use crate::storage::set_aside::{self, SetAsideFile, SetAsidePiece};
@@ -52,7 +52,7 @@ pub(super) fn open_current(
     now: Now,
     others: bool,
     was_used: bool,
-    hashing: Box<dyn Hashing>,
+    hashing: Box<dyn IncrementalSha1>,
 ) -> Result<Shelf, StartError> {
     let link = match disk.read_link(CURRENT)? {
         None => links::find(&**disk, promised, log)?,
@@ -95,7 +95,7 @@ pub(super) fn open_current(
             node neither votes nor acknowledges"; "damage" => %damage, "bad_blocks" => blocks);
         return begin_anew(&**disk, promised, Some(&name), now);
     }
-    let (Opened { shelf, torn }, damage) = at(&name, opened)?;
+    let (OpenedShelf { shelf, torn }, damage) = at(&name, opened)?;
     let (generation, tip, file) = (shelf.generation(), shelf.tip(), shelf.file());
     let noted = synced::noted(&**disk, generation)?;
     let damage = check_file_end(&shelf, damage, noted, others, log)?;
@@ -138,7 +138,7 @@ pub(super) fn open_current(
     file.truncate(torn.offset)?;
     file.sync()?;
     drop((shelf, file));
-    let Opened { shelf, torn } = at(&name, Shelf::open(&**disk, &name))?;
+    let OpenedShelf { shelf, torn } = at(&name, Shelf::open(&**disk, &name))?;
     match torn {
         None => Ok(shelf),
         Some(torn) => Err(StartError::Setup(format!("{name} is torn again at {}", torn.offset))),

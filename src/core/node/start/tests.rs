@@ -8,14 +8,14 @@ use prost::Message as _;
 
 use super::{StartError, start};
 use crate::control;
-use crate::node::state::{StandingChange, local_file, voter};
+use crate::node::state::{VotingEligibilityChange, local_file, voter};
 use crate::node::testing::{
     asked_for, carry_out, elect_second, first_of, own_generation, setup_of,
 };
 use crate::node::{Action, Core, Input};
 use crate::raft::RaftLog;
 use crate::shelf::testing::{append, commit, get, put};
-use crate::shelf::{Kind, Shelf};
+use crate::shelf::{Shelf, TransactionKind};
 use crate::storage::mem::MemDisk;
 use crate::storage::task::{AMNESIAC, CURRENT, FIRST, RECOVERING, REJOINING};
 use crate::storage::{Disk, promise, synced};
@@ -184,7 +184,7 @@ fn a_lost_promise_is_restored_from_the_raft_log() {
         on(&disk, true);
         let mut core = on(&disk, true);
         assert_eq!(core.cx.voter.quarantined(), None);
-        core.cx.voter.change(StandingChange::Checked);
+        core.cx.voter.change(VotingEligibilityChange::Checked);
         let generation = own_generation(&core);
         elect_second(&mut core, 5, generation);
         assert!(
@@ -267,9 +267,11 @@ fn in_use() -> (Arc<MemDisk>, Vec<u8>) {
 
 fn append_and_write(disk: &MemDisk, shelf: &mut Shelf) {
     let mut at = shelf.tip().offset;
-    for (kind, data) in
-        [(Kind::EpochStart, None), (Kind::Commit, Some([7; 900])), (Kind::Commit, Some([8; 900]))]
-    {
+    for (kind, data) in [
+        (TransactionKind::EpochStart, None),
+        (TransactionKind::Commit, Some([7; 900])),
+        (TransactionKind::Commit, Some([8; 900])),
+    ] {
         let bytes = match &data {
             Some(data) => append(shelf, kind, &[(0, data, &[])]),
             None => append(shelf, kind, &[]),
@@ -420,7 +422,7 @@ fn appends_before_a_pause_are_noted_as_synced() {
     look(&mut core, 600);
     let before = synced::noted(&*disk, Generation(1)).unwrap();
     assert_eq!(before, core.cx.file.tip().offset);
-    let bytes = append(core.cx.file.shelf_mut(), Kind::Commit, &[(0, &[9; 900], &[])]);
+    let bytes = append(core.cx.file.shelf_mut(), TransactionKind::Commit, &[(0, &[9; 900], &[])]);
     local_file::write_appended(before, bytes, &mut core.cx);
     let out = asked_for(&mut core);
     carry_out(&mut core, NOW, out);

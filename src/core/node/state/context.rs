@@ -11,11 +11,11 @@ use slog::Logger;
 
 use crate::clock::ClusterClockEstimator;
 use crate::control::{Settings, State};
-use crate::node::state::local_file::{AcknowledgedPosition, Tasks};
+use crate::node::state::local_file::{AcknowledgedPosition, PendingDiskTasks};
 use crate::node::state::members::UnconfirmedMembership;
 use crate::node::state::stop::Shutdown;
 use crate::node::state::{
-    Action, Consensus, Damage, DiskTaskPurpose, Event, Jobs, LocalFile, Peers, Setup,
+    Action, Consensus, DamagedBlockTable, DiskTaskPurpose, Event, Jobs, LocalFile, Peers, Setup,
     UnreportedCutTails, Voter,
 };
 use crate::replication::requests::{self, ReplyEnvelope, RequestEnvelope};
@@ -68,18 +68,18 @@ pub struct Context {
     pub file: LocalFile,
     pub acknowledged: AcknowledgedPosition,
     pub losses: UnreportedCutTails,
-    pub damage: Damage,
-    pub tasks: Tasks,
+    pub damage: DamagedBlockTable,
+    pub tasks: PendingDiskTasks,
     pub jobs: Jobs,
     pub archive: super::archive::ArchiveReportState,
-    pub releases: super::way_back::ReleasedRestoreStates,
+    pub releases: super::way_back::PreRestoreReleaseRequest,
     pub stopping: Shutdown,
-    pub own: Queues,
+    pub own: ContextPendingWork,
 }
 
 /// State that only `Context` itself uses.
 #[derive(Default, Serialize, Deserialize)]
-pub struct Queues {
+pub struct ContextPendingWork {
     /// Messages from this node to itself.
     loopback: VecDeque<LoopbackMessage>,
     /// There is news that other nodes wait for: the next heartbeat is sent early.

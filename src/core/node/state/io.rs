@@ -13,11 +13,11 @@ use packmaster_proto::replication::client_request::Ask;
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
-use crate::durus::{Access, SessionAction};
+use crate::durus::{ListenerPolicy, SessionAction};
 use crate::pack;
 use crate::shelf::{UncachedReadRequest, UncachedReadResult};
 use crate::storage::DiskError;
-use crate::storage::task::{DiskTask, TaskDone};
+use crate::storage::task::{DiskTask, DiskTaskResult};
 use crate::types::{ConnId, LinkId, NodeId};
 
 /// A node answers no further load while this many bytes of records are in flight.
@@ -98,7 +98,7 @@ pub enum Input {
         /// The shell's number for the connection, which all further inputs and actions use.
         conn: ConnId,
         /// The access that the client's listener allows.
-        access: Access,
+        access: ListenerPolicy,
     },
     /// Bytes have arrived from a client.
     ClientData {
@@ -141,7 +141,7 @@ pub enum Input {
         /// The number from the action.
         task: u64,
         /// `Ok` means that the change is durable.
-        result: Result<TaskDone, DiskError>,
+        result: Result<DiskTaskResult, DiskError>,
     },
     /// Answers `Action::RaftPersist`.
     RaftDone {
@@ -305,7 +305,7 @@ pub enum Action {
         /// The number from `Action::Job`.
         job: u64,
     },
-    /// From now on, all jobs keep to these rates for reading and writing (`pack::Pace`).
+    /// From now on, all jobs keep to these rates for reading and writing (`pack::JobRateLimiter`).
     JobRates(pack::JobRateLimits),
     /// Drop this value on another thread. Freeing an index of millions of objects takes longer than a step may.
     Free(Box<dyn Send>),

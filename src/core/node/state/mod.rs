@@ -40,14 +40,14 @@ pub use events::{Event, MastershipInfo, RebasedFile};
 pub use io::{Action, Input, LOADED_WINDOW_BYTES, LOADS_MAX, PollTiming};
 pub use jobs::{GenerationJob, JobDone, JobPurpose, Jobs};
 pub use local_file::{
-    BlockListState, Damage, DamageAssessment, DamageRelevance, DiskTaskPurpose, FETCH_BYTES_MAX,
-    LocalFile, NextGenerationFile, Piece, RepairBlocker, ServedFile, UnreportedCutTails,
-    VisibleExtent, cut_before, rechain_onto,
+    BlockListState, DamageAssessment, DamageRelevance, DamagedBlockTable, DiskTaskPurpose,
+    FETCH_BYTES_MAX, LocalFile, NextGenerationFile, RepairBlocker, ServedFile, TransactionPiece,
+    UnreportedCutTails, VisibleExtent, cut_before, rechain_onto,
 };
 pub use members::IgnoreReason;
 pub use peers::Peers;
 pub use setup::Setup;
 pub use voter::{
-    OwnDiskTrust, PromiseRecoveryStage, REMEDY, RaftLogCondition, RollbackCheck, StandingChange,
-    Voter,
+    OwnDiskTrust, PromiseRecoveryStage, REMEDY, RaftLogCondition, RollbackCheck, Voter,
+    VotingEligibilityChange,
 };

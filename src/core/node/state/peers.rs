@@ -7,7 +7,7 @@ use packmaster_proto::control::{CertificateReport, EnrolmentReport, PeerMessage,
 use packmaster_proto::replication::Register;
 use serde::{Deserialize, Serialize};
 
-use crate::durus::{Answer, SessionHost};
+use crate::durus::{MasterAnswer, SessionHost};
 use crate::failover::flow::StallDetector;
 use crate::failover::health::{PeerHealthTable, PeerLiveness};
 use crate::failover::watch::WatchAction;
@@ -167,18 +167,18 @@ pub fn followed_master(cx: &Context) -> Option<(Epoch, NodeId)> {
 
 /// Whether the numbers in the master's answer are plausible. A session waits for the transaction that the answer names.
 /// So an implausible answer is ignored, and the request is repeated.
-pub fn is_plausible_answer(from: NodeId, answer: &Answer, cx: &mut Context) -> bool {
+pub fn is_plausible_answer(from: NodeId, answer: &MasterAnswer, cx: &mut Context) -> bool {
     let written = cx.peers.health.beat(from).map_or(0, |beat| beat.written_seq);
     let known = written.max(cx.file.tip().seq.0);
     let number = match answer {
-        Answer::Synced(seq)
-        | Answer::Reserved(seq)
-        | Answer::Committed(seq)
-        | Answer::Root(seq) => within("seq of an answer", seq.0, known, SEQ_AHEAD_MAX),
-        Answer::Conflict { changed_by, .. } => {
+        MasterAnswer::Synced(seq)
+        | MasterAnswer::Reserved(seq)
+        | MasterAnswer::Committed(seq)
+        | MasterAnswer::Root(seq) => within("seq of an answer", seq.0, known, SEQ_AHEAD_MAX),
+        MasterAnswer::Conflict { changed_by, .. } => {
             within("seq of a conflict", changed_by.0, known, SEQ_AHEAD_MAX)
         }
-        Answer::Oids(oids) => {
+        MasterAnswer::Oids(oids) => {
             let greatest = oids.iter().copied().max().unwrap_or_default();
             within("oid", greatest.0, cx.control.oid_limit().0, OID_AHEAD_MAX)
         }

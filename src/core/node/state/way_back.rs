@@ -12,7 +12,7 @@ use crate::types::Generation;
 
 /// Which pre-restore states an administrator has asked this node to release.
 #[derive(Default, Serialize, Deserialize)]
-pub struct ReleasedRestoreStates {
+pub struct PreRestoreReleaseRequest {
     /// The generation of the newest restore when this node was asked for a release.
     asked_here: u64,
 }

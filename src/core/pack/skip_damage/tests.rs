@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::pack::{Build, Job, JobOutcome};
+use crate::pack::{BuildBaseJob, Job, JobOutcome};
 use crate::shelf::testing::{Objects, append, commit, get, plain_file, put};
-use crate::shelf::{Kind, Shelf, adopt};
+use crate::shelf::{Shelf, TransactionKind, adopt};
 use crate::storage::Disk;
 use crate::storage::checked::CheckedDisk;
 use crate::storage::mem::MemDisk;
@@ -36,7 +36,7 @@ impl File {
 
     fn begin_epoch(&mut self) {
         let at = self.shelf.tip().offset;
-        let bytes = append(&mut self.shelf, Kind::EpochStart, &[]);
+        let bytes = append(&mut self.shelf, TransactionKind::EpochStart, &[]);
         self.shelf.file().write_at(at, &bytes).unwrap();
         self.shelf.written_to(self.shelf.tip().offset);
         self.shelf.index_to(self.shelf.tip().seq);
@@ -58,7 +58,7 @@ impl File {
         let tip = self.shelf.tip().seq;
         let blocks: BTreeSet<u64> = damaged.iter().map(|at| at - at % CHECK_BLOCK).collect();
         let damage_map = (!blocks.is_empty()).then(|| self.shelf.damage_map(blocks, tip).unwrap());
-        let build = Build::new(NAME.into(), Generation(2), p, tip, "new".into());
+        let build = BuildBaseJob::new(NAME.into(), Generation(2), p, tip, "new".into());
         match Job::Build(build.around(damage_map.map(Arc::new))).run(&self.disk)? {
             JobOutcome::Built(built) => Ok(built.base_hash),
             _ => panic!("a build had another result"),

@@ -47,7 +47,7 @@ fn the_master_and_one_voter_answer_a_sync() {
     assert_eq!(asked, [LinkId(1), LinkId(2)]);
     assert_eq!(confirmations.on_reply(LinkId(1), from_master(round)), None);
     let reply = confirmations.on_reply(LinkId(2), from_slave(round, Some(voter(2, 2)))).unwrap();
-    assert_eq!((reply.id, reply.answer), (9, Answer::Synced(Seq(70))));
+    assert_eq!((reply.id, reply.answer), (9, MasterAnswer::Synced(Seq(70))));
     assert_eq!(confirmations.due_us(), None);
 }
 

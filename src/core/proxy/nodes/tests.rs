@@ -52,7 +52,7 @@ impl Setting {
                 self.nodes.on_pong(LinkId(at), pong, self.now);
                 self.nodes.choose(self.now);
             }
-            let pending = PendingWork {
+            let pending = OutstandingProxyRequests {
                 is_registered: true,
                 oldest: [self.waits.then_some(1), None],
                 is_oldest_stored: false,
@@ -127,7 +127,7 @@ fn a_stored_commit_that_waits_for_every_voter_leaves_the_proxy_ready() {
     for is_oldest_stored in [false, true] {
         let mut progress = AwaitedAnswerTimes::default();
         let oldest = [Some(1), None];
-        let pending = PendingWork {
+        let pending = OutstandingProxyRequests {
             is_registered: true,
             oldest,
             is_oldest_stored,

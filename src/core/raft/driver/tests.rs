@@ -7,7 +7,7 @@ use packmaster_proto::control::RaftEntry;
 use slog::Discard;
 
 use super::super::log::RaftLog;
-use super::super::test_disk::{Keep, TestDisk};
+use super::super::test_disk::{TestDisk, UnsyncedDataSurvival};
 use super::*;
 
 /// What a node has applied: enough to compare nodes and to serve as a snapshot.
@@ -190,7 +190,7 @@ impl Cluster {
     }
 
     fn kill(&mut self, id: u64) -> TestDisk {
-        self.nodes.remove(&NodeId(id)).unwrap().disk.crashed(Keep::Nothing, false)
+        self.nodes.remove(&NodeId(id)).unwrap().disk.crashed(UnsyncedDataSurvival::Nothing, false)
     }
 
     fn start(&mut self, id: u64, disk: TestDisk) {
@@ -647,7 +647,12 @@ impl Random {
 fn storm(seed: u64) {
     let mut random = Random(seed);
     let mut cluster = Cluster::new(3);
-    let keeps = [Keep::Nothing, Keep::Half, Keep::Zeros, Keep::All];
+    let keeps = [
+        UnsyncedDataSurvival::Nothing,
+        UnsyncedDataSurvival::Half,
+        UnsyncedDataSurvival::Zeros,
+        UnsyncedDataSurvival::All,
+    ];
     for step in 0..3000u64 {
         let id = NodeId(1 + random.below(3));
         match random.below(100) {

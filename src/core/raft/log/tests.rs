@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::super::test_disk::{Keep, TestDisk};
+use super::super::test_disk::{TestDisk, UnsyncedDataSurvival};
 use super::*;
 use crate::storage::whole::testing::RemovedDisk;
 
@@ -84,7 +84,7 @@ fn pair(a: &[u8], b: &[u8]) -> TestDisk {
 fn what_was_appended_is_recovered() {
     let disk = TestDisk::default();
     let states = log_of(&disk, 5);
-    let (_, recovered) = open(&disk.crashed(Keep::Nothing, false)).unwrap();
+    let (_, recovered) = open(&disk.crashed(UnsyncedDataSurvival::Nothing, false)).unwrap();
     assert_eq!(recovered, states[5]);
     assert_eq!(recovered.entries.len(), 5);
     assert_eq!(recovered.hard_state.commit, 4);
@@ -117,7 +117,7 @@ fn a_missing_copy_is_created_again() {
     let disk = TestDisk::default();
     let states = log_of(&disk, 3);
     for name in NAMES {
-        let disk = disk.crashed(Keep::All, true);
+        let disk = disk.crashed(UnsyncedDataSurvival::All, true);
         disk.remove(name).unwrap();
         assert_eq!(recover(&disk).unwrap(), states[3]);
     }
@@ -175,15 +175,15 @@ fn flips_of_different_records_are_mended() {
     }
 }
 
-const CRASHES: [(Keep, bool); 8] = [
-    (Keep::Nothing, false),
-    (Keep::Nothing, true),
-    (Keep::Half, false),
-    (Keep::Half, true),
-    (Keep::Zeros, false),
-    (Keep::Zeros, true),
-    (Keep::All, false),
-    (Keep::All, true),
+const CRASHES: [(UnsyncedDataSurvival, bool); 8] = [
+    (UnsyncedDataSurvival::Nothing, false),
+    (UnsyncedDataSurvival::Nothing, true),
+    (UnsyncedDataSurvival::Half, false),
+    (UnsyncedDataSurvival::Half, true),
+    (UnsyncedDataSurvival::Zeros, false),
+    (UnsyncedDataSurvival::Zeros, true),
+    (UnsyncedDataSurvival::All, false),
+    (UnsyncedDataSurvival::All, true),
 ];
 
 /// Appends `last` to a log of 4 records and crashes at each change that this makes. The recovered log must be the old
@@ -230,7 +230,7 @@ fn a_crash_at_any_change_of_a_repair_is_survived() {
     flipped[60] ^= 1;
     for damaged in [pair(&flipped, &file), pair(&file, &flipped), pair(&flipped, &file)] {
         for change in 0.. {
-            let disk = damaged.crashed(Keep::All, true);
+            let disk = damaged.crashed(UnsyncedDataSurvival::All, true);
             disk.fail_in(change);
             let done = open(&disk).is_ok();
             for (data, names) in CRASHES {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{Patches, ReconstructTarget};
 use crate::storage::block_repair::{apply_patches, read_unchecked};
 use crate::storage::set_aside::SetAsidePiece;
-use crate::storage::view::{ReadOnly, View};
+use crate::storage::view::{ReadOnlyFileAdapter, ReadableFile};
 use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile};
 
 /// The damaged file as it is.
@@ -45,7 +45,7 @@ pub(super) fn join(
         opened.push(FileRangeLayer { from: *offset, to: offset.saturating_add(file.len()?), file });
     }
     let end = end.or(opened.iter().map(|layer| layer.to).max()).unwrap_or(0);
-    Ok(Arc::new(ReadOnly(LayeredFile { layers: opened, end })))
+    Ok(Arc::new(ReadOnlyFileAdapter(LayeredFile { layers: opened, end })))
 }
 
 /// `file` with those bytes of `patches` that are at or after `from`.
@@ -54,7 +54,7 @@ pub(super) fn patched(
     patches: Arc<Patches>,
     from: u64,
 ) -> Arc<dyn DiskFile> {
-    Arc::new(ReadOnly(PatchedFile { file, patches, from }))
+    Arc::new(ReadOnlyFileAdapter(PatchedFile { file, patches, from }))
 }
 
 /// The block at `offset`; the last one of a file is shorter.
@@ -75,7 +75,7 @@ struct LayeredFile {
     end: u64,
 }
 
-impl View for LayeredFile {
+impl ReadableFile for LayeredFile {
     fn name(&self) -> &str {
         "the damaged file"
     }
@@ -108,7 +108,7 @@ struct PatchedFile {
     from: u64,
 }
 
-impl View for PatchedFile {
+impl ReadableFile for PatchedFile {
     fn name(&self) -> &str {
         self.file.name()
     }

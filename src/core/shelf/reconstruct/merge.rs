@@ -14,9 +14,11 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use super::mixtures::{self, MixtureStrategy};
+use super::mixtures::{self, RepairCandidateStrategy};
 use super::{FilePatches, MergeOutcome, Patches, ReconstructTarget, image};
-use crate::shelf::{Kind, Progress, Scan, ScanItem, ScanResult, ScanResumePoint, ShelfError};
+use crate::shelf::{
+    Scan, ScanItem, ScanResult, ScanResumePoint, ScanStepResult, ShelfError, TransactionKind,
+};
 use crate::storage::block_repair::{apply_patches, read_unchecked};
 use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile};
 use crate::types::{Chain, Tip};
@@ -31,7 +33,7 @@ const TRIES_MAX: u64 = 256;
 const TRIED_BYTES_MAX: u64 = 4 << 30;
 
 /// A merge in progress.
-pub struct Merge {
+pub struct DamagedFileMerge {
     damaged: ReconstructTarget,
     /// The damaged file, without patches.
     ours: Arc<dyn DiskFile>,
@@ -51,7 +53,7 @@ pub struct Merge {
 /// The search for the right bytes of one unit.
 #[derive(Default)]
 struct CorrectBytesSearch {
-    sources: VecDeque<MixtureStrategy>,
+    sources: VecDeque<RepairCandidateStrategy>,
     untried: VecDeque<Arc<Patches>>,
     seen: BTreeSet<Patches>,
     trial: Option<(Arc<Patches>, Scan)>,
@@ -61,16 +63,16 @@ struct CorrectBytesSearch {
     is_torn: bool,
 }
 
-impl Merge {
+impl DamagedFileMerge {
     pub(super) fn new(
         disk: &dyn Disk,
         damaged: &ReconstructTarget,
         copies: Vec<Patches>,
-    ) -> Result<Merge, DiskError> {
+    ) -> Result<DamagedFileMerge, DiskError> {
         let ours = image::of(disk, damaged)?;
         let mut copies: Vec<Patches> = copies.into_iter().filter(|copy| !copy.is_empty()).collect();
         copies.dedup();
-        Ok(Merge {
+        Ok(DamagedFileMerge {
             scan: Some(Scan::up_to(ours.clone(), damaged.end())),
             damaged: damaged.clone(),
             ours,
@@ -89,11 +91,11 @@ impl Merge {
             *verified = reached(&found, verified.as_ref()).or(*verified);
         });
         let is_torn = match progress {
-            Ok(Progress::More | Progress::Stopped) => return Ok(None),
-            Ok(Progress::End(ScanResult { torn: None, foreign: None })) => {
+            Ok(ScanStepResult::More | ScanStepResult::Stopped) => return Ok(None),
+            Ok(ScanStepResult::End(ScanResult { torn: None, foreign: None })) => {
                 return self.finish().map(Some);
             }
-            Ok(Progress::End(ScanResult { foreign, .. })) => foreign.is_none(),
+            Ok(ScanStepResult::End(ScanResult { foreign, .. })) => foreign.is_none(),
             Err(ShelfError::Io(error)) => return Err(error.into()),
             Err(_) => false,
         };
@@ -152,7 +154,7 @@ impl Merge {
                 self.accept(&mixture, unit)?;
             }
             (Some(unit), _) => _ = self.search.other.get_or_insert((mixture, unit)),
-            (None, Ok(Progress::More)) => self.search.trial = Some((mixture, scan)),
+            (None, Ok(ScanStepResult::More)) => self.search.trial = Some((mixture, scan)),
             (None, Err(ShelfError::Io(error))) => return Err(error.into()),
             (None, _) => {}
         }
@@ -173,17 +175,17 @@ impl Merge {
             }
             let mixed = match search.sources.pop_front() {
                 None => break,
-                Some(MixtureStrategy::Whole) => {
+                Some(RepairCandidateStrategy::Whole) => {
                     search.untried.extend(self.copies.iter().cloned());
                     continue;
                 }
-                Some(MixtureStrategy::Majority) => {
+                Some(RepairCandidateStrategy::Majority) => {
                     vec![mixtures::majority(&*file, &self.copies, at)?]
                 }
-                Some(MixtureStrategy::Spots { copies, grain }) => {
+                Some(RepairCandidateStrategy::Spots { copies, grain }) => {
                     mixtures::of_spots(&*file, &self.copies[copies], at, grain, tries)?
                 }
-                Some(MixtureStrategy::FlippedBit) => {
+                Some(RepairCandidateStrategy::FlippedBit) => {
                     let Some(before) = &before else { continue };
                     let flipped = mixtures::flipped_bit(&*file, at, before)?;
                     Vec::from_iter(flipped.map(|(at, byte)| [(at, vec![byte].into())].into()))
@@ -271,8 +273,8 @@ fn reached(found: &ScanItem<'_>, before: Option<&ScanResumePoint>) -> Option<Sca
         return None;
     };
     let seal = match meta.kind {
-        Kind::Seal(seal) => seal,
-        Kind::Commit | Kind::EpochStart => before?.sealed?.0,
+        TransactionKind::Seal(seal) => seal,
+        TransactionKind::Commit | TransactionKind::EpochStart => before?.sealed?.0,
     };
     Some(ScanResumePoint {
         end: tip.offset,

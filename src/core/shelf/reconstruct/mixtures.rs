@@ -20,7 +20,7 @@ const GRAINS: [usize; 3] = [CHECK_BLOCK as usize, 512, 1];
 const TRANSACTION_BYTES_MAX: u64 = 1 << 30;
 
 /// A way to build mixtures: candidates for the right bytes, combined from the damaged file and its copies.
-pub(super) enum MixtureStrategy {
+pub(super) enum RepairCandidateStrategy {
     /// Each copy as it is.
     Whole,
     /// For each byte, the value that most copies have.
@@ -32,15 +32,15 @@ pub(super) enum MixtureStrategy {
 }
 
 /// The strategies for building mixtures, in the order in which they are tried.
-pub(super) fn sources(copies: usize, flips: bool) -> VecDeque<MixtureStrategy> {
-    let mut sources = VecDeque::from([MixtureStrategy::Whole]);
-    sources.extend((copies > 1).then_some(MixtureStrategy::Majority));
+pub(super) fn sources(copies: usize, flips: bool) -> VecDeque<RepairCandidateStrategy> {
+    let mut sources = VecDeque::from([RepairCandidateStrategy::Whole]);
+    sources.extend((copies > 1).then_some(RepairCandidateStrategy::Majority));
     for grain in GRAINS {
         // One copy at a time first, since another one may differ everywhere.
         let each = (0..copies).map(|copy| copy..copy + 1).chain((copies > 1).then_some(0..copies));
-        sources.extend(each.map(|copies| MixtureStrategy::Spots { copies, grain }));
+        sources.extend(each.map(|copies| RepairCandidateStrategy::Spots { copies, grain }));
     }
-    sources.extend(flips.then_some(MixtureStrategy::FlippedBit));
+    sources.extend(flips.then_some(RepairCandidateStrategy::FlippedBit));
     sources
 }
 

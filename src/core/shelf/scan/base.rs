@@ -2,7 +2,7 @@
 
 use super::{BASE_START, ChecksumMode, PREFIX, Scan, ScanItem, ScanPhase};
 use crate::shelf::ShelfError;
-use crate::shelf::offset_map::{MAP_HEAD, MapBlockChecksummer, MapShape};
+use crate::shelf::offset_map::{MAP_HEAD, MapBlockChecksummer, OffsetMapLayout};
 use crate::shelf::reader::READ;
 use crate::shelf::transaction::{RECORD_HEAD, u64_at};
 use crate::types::Oid;
@@ -91,7 +91,7 @@ impl Scan {
             if self.reader.end() - self.at < MAP_HEAD as u64 {
                 return Err(self.corrupt(bad));
             }
-            let shape = MapShape::parse(self.at, self.reader.bytes(self.at, MAP_HEAD)?);
+            let shape = OffsetMapLayout::parse(self.at, self.reader.bytes(self.at, MAP_HEAD)?);
             let shape = shape.filter(|shape| shape.end() <= self.reader.end());
             let shape = shape.ok_or_else(|| self.corrupt(bad))?;
             self.accept(shape.slots_start())?;

@@ -20,7 +20,7 @@ fn sample() -> (Vec<u8>, Vec<u64>) {
     commit(&mut shelf, &[(0, b"root again", &[1, 2, 3]), (4, b"four", &[0])]);
     ends.push(shelf.tip().offset);
     let at = shelf.tip().offset;
-    let bytes = append(&mut shelf, Kind::EpochStart, &[]);
+    let bytes = append(&mut shelf, TransactionKind::EpochStart, &[]);
     shelf.file().write_at(at, &bytes).unwrap();
     ends.push(shelf.tip().offset);
     commit(&mut shelf, &[(5, &[0; 40], &[]), (1, b"changed", &[5])]);
@@ -170,7 +170,7 @@ fn a_file_of_the_greatest_generation_cannot_be_adopted() {
     let info =
         SealInfo { generation: Generation(u64::MAX), cut: Seq(0), previous_chain: Chain::ZERO };
     let meta = TxMeta {
-        kind: Kind::Seal(info),
+        kind: TransactionKind::Seal(info),
         epoch: Epoch(0),
         seq: Seq(0),
         time_us: 0,
@@ -249,7 +249,7 @@ fn a_base_of_many_reads_is_listed_and_hashed_whole() {
                 found.push((offset, oid));
             }
         };
-        while let Progress::More = scan.step(budget, &mut visit).unwrap() {}
+        while let ScanStepResult::More = scan.step(budget, &mut visit).unwrap() {}
         assert_eq!(found, scan.map().unwrap().places().unwrap());
         assert_eq!(scan.base_records(), 2000);
         assert_eq!(scan.whole_hash().unwrap().0, Sha1::digest(&bytes)[..]);
@@ -277,7 +277,7 @@ fn small_steps_and_one_step_give_the_same_result() {
                 ScanItem::Chained { tip, .. } => (3, tip.seq.0, tip.offset),
             })
         };
-        while let Progress::More = scan.step(budget, &mut visit).unwrap() {}
+        while let ScanStepResult::More = scan.step(budget, &mut visit).unwrap() {}
         assert_eq!(scan.position(), (bytes.len() as u64, bytes.len() as u64));
         found
     };

@@ -1,6 +1,6 @@
 use super::*;
 use crate::shelf::testing::{append, commit, get, plain_file, put, record};
-use crate::shelf::{Kind, adopt};
+use crate::shelf::{TransactionKind, adopt};
 use crate::storage::Disk;
 use crate::storage::mem::MemDisk;
 use crate::types::Epoch;
@@ -38,8 +38,9 @@ fn loads_see_only_indexed_transactions() {
     let mut shelf = adopted(&disk);
     assert_eq!(shelf.load(Oid(2)).unwrap().unwrap(), record(2, b"two", &[0]));
     let at = shelf.tip().offset;
-    let bytes = append(&mut shelf, Kind::Commit, &[(2, b"new", &[]), (7, b"seven", &[])]);
-    append(&mut shelf, Kind::Commit, &[(2, b"newer", &[])]);
+    let bytes =
+        append(&mut shelf, TransactionKind::Commit, &[(2, b"new", &[]), (7, b"seven", &[])]);
+    append(&mut shelf, TransactionKind::Commit, &[(2, b"newer", &[])]);
     assert_eq!(shelf.load(Oid(2)).unwrap().unwrap(), record(2, b"two", &[0]));
     assert!(!shelf.contains(Oid(7)));
     // Used oids are known before they are visible.
@@ -89,7 +90,7 @@ fn large_and_last_records_are_loaded_completely() {
     commit(&mut shelf, &[(8, &large, &[1]), (9, b"", &[])]);
     assert_eq!(shelf.load(Oid(8)).unwrap().unwrap(), record(8, &large, &[1]));
     assert_eq!(shelf.load(Oid(9)).unwrap().unwrap(), record(9, b"", &[]));
-    append(&mut shelf, Kind::Commit, &[(8, b"small", &[])]);
+    append(&mut shelf, TransactionKind::Commit, &[(8, b"small", &[])]);
     shelf.index_to(Seq(2));
     assert_eq!(shelf.load(Oid(8)).unwrap().unwrap(), record(8, b"small", &[]));
     assert_eq!(shelf.load(Oid(9)).unwrap().unwrap(), record(9, b"", &[]));
@@ -102,8 +103,8 @@ fn every_transaction_can_be_found_again() {
     let mut tips = vec![shelf.tip()];
     for n in 1..6 {
         match n {
-            3 => drop(append(&mut shelf, Kind::EpochStart, &[])),
-            4.. => drop(append(&mut shelf, Kind::Commit, &[(n, b"x", &[])])),
+            3 => drop(append(&mut shelf, TransactionKind::EpochStart, &[])),
+            4.. => drop(append(&mut shelf, TransactionKind::Commit, &[(n, b"x", &[])])),
             _ => drop(commit(&mut shelf, &[(n, b"x", &[])])),
         }
         tips.push(shelf.tip());
@@ -129,7 +130,7 @@ fn ranges_are_whole_transactions_from_file_and_memory() {
     for n in 1..4 {
         commit(&mut shelf, &[(n, b"x", &[])]);
     }
-    (4..7).for_each(|n| drop(append(&mut shelf, Kind::Commit, &[(n, b"x", &[])])));
+    (4..7).for_each(|n| drop(append(&mut shelf, TransactionKind::Commit, &[(n, b"x", &[])])));
     let all = shelf.read_range(start, u64::MAX).unwrap();
     let one = all.len() as u64 / 6;
     let seqs = |bytes: &[u8]| -> Vec<u64> {
@@ -153,7 +154,7 @@ fn visible_and_invisible_transactions_can_be_cut_off() {
     commit(&mut shelf, &[(2, b"first", &[])]);
     let kept = shelf.tip();
     commit(&mut shelf, &[(2, b"second", &[]), (7, b"", &[])]);
-    append(&mut shelf, Kind::Commit, &[(2, b"third", &[])]);
+    append(&mut shelf, TransactionKind::Commit, &[(2, b"third", &[])]);
     // It was not visible yet: nothing changes for loads.
     shelf.cut_to(Seq(2)).unwrap();
     assert_eq!(&shelf.load(Oid(2)).unwrap().unwrap()[12..], b"second");
@@ -185,7 +186,7 @@ fn cutting_off_few_transactions_does_not_read_the_file() {
         let objects = [(n % 7, &data[..], &[][..]), (n * n % 50, &data, &[]), (n % 7, &data, &[])];
         let mut distinct = objects[..(n % 3 + 1) as usize].to_vec();
         distinct.dedup_by_key(|object| object.0);
-        let kind = if n % 10 == 9 { Kind::EpochStart } else { Kind::Commit };
+        let kind = if n % 10 == 9 { TransactionKind::EpochStart } else { TransactionKind::Commit };
         let at = shelf.tip().offset;
         let objects = if n % 10 == 9 { &[][..] } else { &distinct };
         let bytes = append(&mut shelf, kind, objects);
@@ -328,7 +329,7 @@ fn a_cached_record_needs_no_read_and_is_always_the_visible_one() {
     assert_eq!(two(&shelf), record(2, b"two", &[0]));
     shelf.file().write_at(0, &file).unwrap();
 
-    append(&mut shelf, Kind::Commit, &[(2, b"new", &[])]);
+    append(&mut shelf, TransactionKind::Commit, &[(2, b"new", &[])]);
     assert_eq!(two(&shelf), record(2, b"two", &[0]), "not visible yet");
     shelf.index_to(Seq(1));
     assert_eq!(two(&shelf), record(2, b"new", &[]));

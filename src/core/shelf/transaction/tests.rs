@@ -1,21 +1,21 @@
 use super::*;
 use crate::shelf::testing::record;
 
-fn meta(kind: Kind) -> TxMeta {
+fn meta(kind: TransactionKind) -> TxMeta {
     TxMeta { kind, epoch: Epoch(3), seq: Seq(9), time_us: 77, commit_id: CommitId([5; 16]) }
 }
 
 fn sample() -> (Chain, BuiltTx) {
     let prev = Chain([7; 20]);
     let records = [(Oid(1), record(1, b"one", &[2, 3])), (Oid(2), record(2, b"", &[]))];
-    (prev, build(&prev, &meta(Kind::Commit), &records))
+    (prev, build(&prev, &meta(TransactionKind::Commit), &records))
 }
 
 #[test]
 fn a_built_transaction_is_parsed_and_verified() {
     let (prev, built) = sample();
     let tx = verify(&prev, &built.bytes).unwrap();
-    assert_eq!(tx.meta, meta(Kind::Commit));
+    assert_eq!(tx.meta, meta(TransactionKind::Commit));
     assert_eq!((tx.chain, tx.len), (built.chain, built.bytes.len() as u64));
     let oids: Vec<_> = tx.records.iter().map(|at| at.oid).collect();
     assert_eq!(oids, [Oid(1), Oid(2)]);
@@ -28,7 +28,7 @@ fn a_built_transaction_is_parsed_and_verified() {
 #[test]
 fn seals_and_epoch_starts_keep_their_fields() {
     let info = SealInfo { generation: Generation(4), cut: Seq(9), previous_chain: Chain([1; 20]) };
-    for kind in [Kind::Seal(info), Kind::EpochStart] {
+    for kind in [TransactionKind::Seal(info), TransactionKind::EpochStart] {
         let built = build(&Chain::ZERO, &meta(kind), &[]);
         assert_eq!(verify(&Chain::ZERO, &built.bytes).unwrap().meta, meta(kind));
     }
@@ -107,7 +107,7 @@ fn a_transaction_built_in_steps_is_the_same() {
         .map(|(oid, len)| (Oid(oid), crate::shelf::testing::record(oid, &vec![b'x'; len], &[oid])))
         .into();
     let meta = TxMeta {
-        kind: Kind::Commit,
+        kind: TransactionKind::Commit,
         epoch: Epoch(3),
         seq: Seq(9),
         time_us: 5,

@@ -4,7 +4,7 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
-use packmaster_core::storage::task::{DiskTask, TaskDone, perform};
+use packmaster_core::storage::task::{DiskTask, DiskTaskResult, perform};
 
 use super::*;
 
@@ -133,7 +133,7 @@ fn a_batch_of_appends_is_written_in_order_and_a_failure_ends_it() {
     let results = perform(&disk, tasks);
     let numbers: Vec<u64> = results.iter().map(|(number, _)| *number).collect();
     assert_eq!(numbers, [1, 2, 3, 4, 5, 6]);
-    assert!(matches!(results[2].1, Ok(TaskDone::Created(_))));
+    assert!(matches!(results[2].1, Ok(DiskTaskResult::Created(_))));
     assert!(results[3].1.is_ok() && results[4].1.is_err() && results[5].1.is_err());
     assert_eq!(content(&*file), b"abcdef");
 }

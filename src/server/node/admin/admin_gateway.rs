@@ -16,11 +16,11 @@ use tokio::time::timeout;
 use super::enrolment::{EnrolmentService, answer_administrator};
 use super::restore::RestoreHandler;
 use crate::node::clients::client_names::ClientNames;
-use crate::node::clients::connections::DurusPort;
+use crate::node::clients::connections::SharedClientState;
 use crate::node::datadir::salvage::SalvageHandler;
 use crate::runtime::reactor::InputSender;
 use crate::system::lock;
-use crate::telemetry::monitor::Monitor;
+use crate::telemetry::monitor::NodeTelemetryState;
 
 /// The core normally answers much earlier, if only with an error. This limit is for a core that hangs.
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
@@ -32,12 +32,12 @@ pub struct AdminGateway(Arc<SharedGatewayState>);
 /// The state that all clones of an `AdminGateway` share.
 struct SharedGatewayState {
     to_core: InputSender,
-    monitor: OnceLock<Arc<Monitor>>,
+    monitor: OnceLock<Arc<NodeTelemetryState>>,
     salvage: OnceLock<Arc<SalvageHandler>>,
     restore: OnceLock<Arc<RestoreHandler>>,
     is_closed: AtomicBool,
     enrolment: OnceLock<Arc<EnrolmentService>>,
-    durus: OnceLock<Arc<DurusPort>>,
+    durus: OnceLock<Arc<SharedClientState>>,
     next: AtomicU64,
     names: ClientNames,
     waiting: Mutex<HashMap<u64, oneshot::Sender<AdminReply>>>,
@@ -74,7 +74,7 @@ impl AdminGateway {
     }
 
     /// From now on, `monitor` answers requests for the log and the metrics.
-    pub fn set_monitor(&self, monitor: Arc<Monitor>) {
+    pub fn set_monitor(&self, monitor: Arc<NodeTelemetryState>) {
         self.0.monitor.get_or_init(|| monitor);
     }
 
@@ -94,11 +94,11 @@ impl AdminGateway {
     }
 
     /// From now on, administrators can open sessions on `port`.
-    pub(in crate::node) fn set_durus(&self, port: Arc<DurusPort>) {
+    pub(in crate::node) fn set_durus(&self, port: Arc<SharedClientState>) {
         self.0.durus.get_or_init(|| port);
     }
 
-    pub(in crate::node) fn durus(&self) -> Option<Arc<DurusPort>> {
+    pub(in crate::node) fn durus(&self) -> Option<Arc<SharedClientState>> {
         self.0.durus.get().cloned()
     }
 

@@ -15,7 +15,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, bail, ensure};
-use packmaster_core::admin::generations::Generations;
+use packmaster_core::admin::generations::GenerationListing;
 use packmaster_core::control::{ARCHIVE_URL, Settings};
 use packmaster_core::delays::ARCHIVE_FAILED_MS;
 use packmaster_core::replica::{ReplicaError, ReplicaFile};
@@ -33,8 +33,8 @@ use self::stored::ArchiveReportFile;
 use super::admin_gateway::AdminGateway;
 use super::files::{CommittedDataFiles, CoreClient, DataFile};
 use crate::archive::{
-    self, ArchiveHealthTracker, ArchiveUpdateRequest, Keys, Store, UpToDateAt, WriteError,
-    WriteOutcome, Writer,
+    self, ArchiveEncryptionKeys, ArchiveHealthTracker, ArchiveUpdateRequest, Store, UpToDateAt,
+    WriteError, WriteOutcome, Writer,
 };
 use crate::disk::last::LastTransaction;
 use crate::node::datadir::believed_time::TrustedTimeStore;
@@ -59,7 +59,7 @@ const HOLDER_PATIENCE: Duration = Duration::from_millis(ARCHIVE_FAILED_MS + 60_0
 const SEARCH_FOR: Duration = Duration::from_secs(10);
 
 /// One term of this node as the archiver, with unchanged settings.
-struct ArchiverTerm {
+struct ArchiverAssignment {
     orders: ArchiveOrders,
     settings: Settings,
     asker: CoreClient,
@@ -104,7 +104,7 @@ fn take_turns(asker: &CoreClient, directory: &Path, log: &Logger) {
         .ok()
         .and_then(|text| text.trim().parse().ok())
         .unwrap_or(0);
-    let (mut term, mut reported) = (None::<Arc<ArchiverTerm>>, None);
+    let (mut term, mut reported) = (None::<Arc<ArchiverAssignment>>, None);
     let (mut on_disk, mut stored) = ArchiveReportFile::read(directory);
     let (mut mount, mut believed_time) = (MountCheck::default(), TrustedTimeStore::open(directory));
     while !asker.gateway.is_closed() {
@@ -143,7 +143,7 @@ fn take_turns(asker: &CoreClient, directory: &Path, log: &Logger) {
             ended.is_over.store(true, Ordering::Relaxed);
         }
         if term.is_none() && orders.is_archiver {
-            term = Some(ArchiverTerm::begin(orders, known, time, asker, directory, log));
+            term = Some(ArchiverAssignment::begin(orders, known, time, asker, directory, log));
         }
         term.iter().for_each(|term| *lock(&term.time) = (time, Instant::now()));
         sleep(pause);
@@ -151,7 +151,7 @@ fn take_turns(asker: &CoreClient, directory: &Path, log: &Logger) {
     term.inspect(|term| term.is_over.store(true, Ordering::Relaxed));
 }
 
-impl ArchiverTerm {
+impl ArchiverAssignment {
     fn begin(
         orders: ArchiveOrders,
         known: Option<ArchiveReport>,
@@ -159,10 +159,10 @@ impl ArchiverTerm {
         asker: &CoreClient,
         directory: &Path,
         log: &Logger,
-    ) -> Arc<ArchiverTerm> {
+    ) -> Arc<ArchiverAssignment> {
         let known = ArchiveReport { url_changed: orders.url_changed, ..known.unwrap_or_default() };
         let settings = Settings::from_texts(&orders.settings);
-        let term = Arc::new(ArchiverTerm {
+        let term = Arc::new(ArchiverAssignment {
             health: ArchiveHealthTracker::new(&orders.url, known, &settings.archive_recipients),
             settings,
             orders,
@@ -213,12 +213,12 @@ impl ArchiverTerm {
             !service_hint::is_in_private_tmp(&self.orders.url),
             "this service has a private /tmp, which is deleted when it stops"
         );
-        let keys = Keys::for_recipients(&self.settings.archive_recipients);
+        let keys = ArchiveEncryptionKeys::for_recipients(&self.settings.archive_recipients);
         let keys = keys.map_err(|why| anyhow!("archive.recipient: {why}"))?;
         Ok(archive::open(&self.orders.url, true, keys)?)
     }
 
-    fn upload(self: Arc<ArchiverTerm>) {
+    fn upload(self: Arc<ArchiverAssignment>) {
         let every = Duration::from_millis(self.settings.archive_every_ms);
         let (mut uploads, mut due) = (None, Instant::now());
         while self.rest_until(due) {
@@ -260,7 +260,7 @@ struct ArchiveUploader {
 }
 
 impl ArchiveUploader {
-    fn new(term: &ArchiverTerm, store: Arc<dyn Store>) -> ArchiveUploader {
+    fn new(term: &ArchiverAssignment, store: Arc<dyn Store>) -> ArchiveUploader {
         let mut writer = Writer::new(store.clone());
         // More parallel transfers would take memory and processor time from the node.
         writer.lanes = 2;
@@ -280,7 +280,7 @@ impl ArchiveUploader {
     }
 
     /// Updates the archive. Returns whether it has everything that was acknowledged before the call.
-    fn update(&mut self, term: &Arc<ArchiverTerm>) -> Result<bool> {
+    fn update(&mut self, term: &Arc<ArchiverAssignment>) -> Result<bool> {
         let time = term.time();
         let asked = UpToDateAt { at: Instant::now(), wall_us: time.wall_us };
         // If the cluster has no master, the status says so.
@@ -328,7 +328,7 @@ impl ArchiveUploader {
 
     fn write_all(
         &mut self,
-        term: &ArchiverTerm,
+        term: &ArchiverAssignment,
         files: &CommittedDataFiles,
         asked: Option<UpToDateAt>,
     ) -> Result<bool> {
@@ -349,7 +349,7 @@ impl ArchiveUploader {
 
     /// Handles an archive that has lost data. For a directory this is an error, since it may merely be unmounted on
     /// this host. In S3, a new copy is started.
-    fn on_failure(&mut self, term: &ArchiverTerm, error: anyhow::Error) -> Result<bool> {
+    fn on_failure(&mut self, term: &ArchiverAssignment, error: anyhow::Error) -> Result<bool> {
         let Some(WriteError::Missing(why)) = error.downcast_ref() else { return Err(error) };
         ensure!(term.is_s3(), term.health.note_missing(why));
         warn!(term.log, "the archive has lost its history, so a new copy begins";
@@ -360,7 +360,11 @@ impl ArchiveUploader {
     }
 
     /// Archives the transactions that only the files of older generations have.
-    fn finish_older(&mut self, term: &ArchiverTerm, files: &CommittedDataFiles) -> Result<()> {
+    fn finish_older(
+        &mut self,
+        term: &ArchiverAssignment,
+        files: &CommittedDataFiles,
+    ) -> Result<()> {
         // A store that has lost everything also gets the generations that the nodes have kept for it.
         let known = Some(term.health.report())
             .filter(|known| !known.lost.is_empty() && known.generation > 0);
@@ -397,7 +401,7 @@ impl ArchiveUploader {
     /// Archives the committed part of an older file. Returns its last transaction that is in the cluster's history.
     fn add_older(
         &mut self,
-        term: &ArchiverTerm,
+        term: &ArchiverAssignment,
         files: &CommittedDataFiles,
         old: &DataFile,
     ) -> Result<Option<Seq>, WriteError> {
@@ -407,7 +411,7 @@ impl ArchiveUploader {
 
     fn write(
         &mut self,
-        term: &ArchiverTerm,
+        term: &ArchiverAssignment,
         files: &CommittedDataFiles,
         file: &DataFile,
         end: u64,
@@ -425,7 +429,7 @@ impl ArchiveUploader {
 
     fn offer(
         &mut self,
-        term: &ArchiverTerm,
+        term: &ArchiverAssignment,
         files: &CommittedDataFiles,
         file: &DataFile,
         end: u64,
@@ -458,7 +462,7 @@ impl ArchiveUploader {
 
 /// Whether another node has a file of that generation. All searches of one update share the deadline `ends`.
 fn find_other_holder(
-    term: &ArchiverTerm,
+    term: &ArchiverAssignment,
     generation: Generation,
     is_here: bool,
     ends: &mut Option<Instant>,
@@ -481,9 +485,9 @@ fn find_other_holder(
 }
 
 /// How many nodes answer and have a file of that generation.
-fn holders(term: &ArchiverTerm, generation: Generation) -> Result<usize> {
+fn holders(term: &ArchiverAssignment, generation: Generation) -> Result<usize> {
     let reply = term.asker.ask(Verb::Generations(Default::default()))?;
-    let all: Generations = serde_json::from_slice(&reply.json)?;
+    let all: GenerationListing = serde_json::from_slice(&reply.json)?;
     let nodes = all.nodes.iter().filter(|node| node.answering);
     Ok(nodes.filter(|node| node.generations.iter().any(|kept| kept.number == generation.0)).count())
 }

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 pub(in crate::node) use background::run_background;
-pub(in crate::node) use callers::{Caller, EnrolmentMessage, answer_caller};
+pub(in crate::node) use callers::{EnrolmentCaller, EnrolmentMessage, answer_caller};
 pub(in crate::node) use joining::{ask_for_admission, is_joining, why_not_admitted};
 use packmaster_core::admin::authority::running_holders;
 use packmaster_core::admin::model::{NodeStatus, Status};
@@ -29,11 +29,11 @@ use slog::Logger;
 use tokio::sync::{mpsc, oneshot};
 
 use super::admin_gateway::AdminGateway;
-use crate::config::{Config, HostSocket};
-use crate::enrolment::home::Home;
+use crate::config::{Config, CtlSocketConfig};
+use crate::enrolment::home::EnrolmentDirectory;
 use crate::enrolment::issuer::Issuer;
 use crate::enrolment::{EnrolmentError, Result};
-use crate::security::{KeysInUse, TransportSecurity};
+use crate::security::{ReloadableTlsCredentials, TransportSecurity};
 use crate::system::lock;
 use crate::telemetry::parse_status;
 
@@ -42,12 +42,12 @@ pub(in crate::node) type Move = (String, oneshot::Sender<std::io::Result<()>>);
 
 /// A node's enrolment service: it handles invitations, and keeps certificates current.
 pub(crate) struct EnrolmentService {
-    home: Home,
-    keys: Arc<KeysInUse>,
+    home: EnrolmentDirectory,
+    keys: Arc<ReloadableTlsCredentials>,
     issuer: Mutex<Issuer>,
     /// The node's peer port is on loopback, and also accepts `host_users` without TLS.
     is_private: AtomicBool,
-    pub(in crate::node) host_users: HostSocket,
+    pub(in crate::node) host_users: CtlSocketConfig,
     /// The peer address in the configuration. `moved_to` has the new one if it has changed since the start.
     configured_peer: String,
     moved_to: Mutex<Option<String>>,
@@ -73,7 +73,8 @@ impl EnrolmentService {
         guard: &TransportSecurity,
         log: &Logger,
     ) -> Result<Option<Arc<EnrolmentService>>> {
-        let (Some(home), TransportSecurity::Tls { keys, .. }) = (Home::of_node(config), guard)
+        let (Some(home), TransportSecurity::Tls { keys, .. }) =
+            (EnrolmentDirectory::of_node(config), guard)
         else {
             return Ok(None);
         };

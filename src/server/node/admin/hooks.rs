@@ -23,7 +23,7 @@ use tokio::time::sleep;
 use self::attempt::AttemptError;
 use super::admin_gateway::AdminGateway;
 use crate::config::Hook;
-use crate::net::sockets::StopSeen;
+use crate::net::sockets::ShutdownReceiver;
 use crate::runtime::backoff::Backoff;
 use crate::runtime::run_loop::Clock;
 
@@ -37,7 +37,7 @@ const RETRY: Backoff = Backoff::from_millis(1000, 60_000);
 pub(in crate::node) fn start(
     hooks: &[Hook],
     gateway: &AdminGateway,
-    stop: &StopSeen,
+    stop: &ShutdownReceiver,
     log: &Logger,
     tasks: &mut JoinSet<()>,
 ) {

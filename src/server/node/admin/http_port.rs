@@ -20,9 +20,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, Sleep, sleep};
 
-use crate::config::Http;
+use crate::config::HttpAccessRules;
 use crate::net::admission::{IpAllowlistFilter, PortKind};
-use crate::net::strangers::{PLACES, StrangerSlots};
+use crate::net::strangers::{PLACES, UnknownConnectionSlots};
 use crate::net::{ACCEPT_PAUSE, ServeError, bind, tls_port};
 use crate::security::{AcceptedCallerKind, MaybeTlsStream, PortTls};
 use crate::telemetry::access::{self, HttpClientPrivilege};
@@ -30,11 +30,11 @@ use crate::telemetry::access::{self, HttpClientPrivilege};
 /// Time limit for an HTTP connection without an answer. Longer than the interval of any monitoring.
 const IDLE: Duration = Duration::from_secs(120);
 
-/// The HTTP port, which accepts connections according to `StrangerSlots`.
+/// The HTTP port, which accepts connections according to `UnknownConnectionSlots`.
 pub struct HttpPort {
     listener: TcpListener,
-    places: StrangerSlots,
-    rules: Http,
+    places: UnknownConnectionSlots,
+    rules: HttpAccessRules,
     tls: Option<Arc<PortTls>>,
     handshakes: JoinSet<Option<(HttpStream, SocketAddr)>>,
     admission: Arc<IpAllowlistFilter>,
@@ -44,7 +44,7 @@ pub struct HttpPort {
 impl HttpPort {
     pub async fn bind(
         address: &str,
-        rules: &Http,
+        rules: &HttpAccessRules,
         cluster: &str,
         admission: Arc<IpAllowlistFilter>,
         log: &Logger,
@@ -52,7 +52,7 @@ impl HttpPort {
         let rules = rules.clone();
         Ok(HttpPort {
             listener: bind::tcp("listen.http", address).await?,
-            places: StrangerSlots::default(),
+            places: UnknownConnectionSlots::default(),
             tls: tls_port::open(
                 rules.tls.as_ref(),
                 AcceptedCallerKind::Administrators,

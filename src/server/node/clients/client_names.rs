@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
 use packmaster_core::admin::data_reply;
-use packmaster_core::admin::top::NodeTop;
+use packmaster_core::admin::top::NodeActivityReport;
 use packmaster_core::types::ConnId;
 use packmaster_proto::admin::AdminReply;
 
@@ -35,7 +35,9 @@ impl ClientNames {
 
     /// Adds the clients' names to a reply for `ctl top`. A refusal is returned unchanged.
     pub fn complete(&self, reply: AdminReply) -> AdminReply {
-        let Ok(mut top) = serde_json::from_slice::<NodeTop>(&reply.json) else { return reply };
+        let Ok(mut top) = serde_json::from_slice::<NodeActivityReport>(&reply.json) else {
+            return reply;
+        };
         for client in top.clients.iter_mut().filter(|client| client.from.is_none()) {
             client.from = self.of(ConnId(client.connection));
         }

@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
-use packmaster_core::durus::Access;
+use packmaster_core::durus::ListenerPolicy;
 use packmaster_core::node::io::Input;
 use packmaster_core::types::ConnId;
 use slog::{Logger, debug, info};
@@ -24,12 +24,12 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{Notify, RwLock, RwLockWriteGuard, oneshot};
 use tokio::time::{sleep, timeout};
 
-use super::limits::{self, LimitHitCounters, Quota};
+use super::limits::{self, ClientConnectionQuota, LimitHitCounters};
 use crate::net::admission::IpAllowlistFilter;
 use crate::net::bind::ClientSocket;
-use crate::net::sockets::StopSeen;
+use crate::net::sockets::ShutdownReceiver;
 use crate::runtime::reactor;
-use crate::runtime::reactor::{InputSender, ReadStatus, Source, SourceId};
+use crate::runtime::reactor::{InputSender, ReadStatus, SocketInputSource, SourceId};
 use crate::system::lock;
 
 /// Short answers are collected up to this length in bytes and sent with one write.
@@ -41,7 +41,7 @@ const PARTS_MAX: usize = 16;
 
 /// All open connections. The core's thread sends through this.
 #[derive(Clone, Default)]
-pub struct Clients(Arc<Mutex<HashMap<ConnId, ClientConnectionHandle>>>);
+pub struct ClientConnectionTable(Arc<Mutex<HashMap<ConnId, ClientConnectionHandle>>>);
 
 /// The handle through which the core's thread sends to one client's connection.
 struct ClientConnectionHandle {
@@ -138,7 +138,7 @@ fn unwritten(parts: Vec<Bytes>, mut written: usize) -> impl Iterator<Item = Byte
 
 /// The core's answers. All answers of one round are sent together.
 pub struct ReplyBatcher {
-    clients: Clients,
+    clients: ClientConnectionTable,
     to_core: InputSender,
     /// The answers for each connection, with the connections in the order of their first answer.
     waiting: Vec<(ConnId, Vec<Bytes>)>,
@@ -146,7 +146,7 @@ pub struct ReplyBatcher {
 }
 
 impl ReplyBatcher {
-    pub fn new(clients: Clients, to_core: InputSender) -> ReplyBatcher {
+    pub fn new(clients: ClientConnectionTable, to_core: InputSender) -> ReplyBatcher {
         ReplyBatcher { clients, to_core, waiting: Vec::new(), places: HashMap::new() }
     }
 
@@ -208,7 +208,7 @@ impl ReplyBatcher {
     }
 }
 
-impl Clients {
+impl ClientConnectionTable {
     /// The clients with output that has not yet been written to the socket.
     pub fn unflushed(&self) -> HashSet<ConnId> {
         let table = lock(&self.0);
@@ -239,9 +239,9 @@ impl Clients {
 }
 
 /// The state that all connections of Durus clients share.
-pub struct DurusPort {
+pub struct SharedClientState {
     pub names: super::client_names::ClientNames,
-    pub clients: Clients,
+    pub clients: ClientConnectionTable,
     /// Limit for the data that waits for one client, in bytes.
     pub session_bytes_max: usize,
     /// How long a client may read nothing while data waits for it.
@@ -249,11 +249,11 @@ pub struct DurusPort {
     pub limits: Arc<LimitHitCounters>,
     pub to_core: InputSender,
     pub log: Logger,
-    pub stop: StopSeen,
+    pub stop: ShutdownReceiver,
     /// Limits the connections of all listeners together.
-    pub quota: Quota,
+    pub quota: ClientConnectionQuota,
     /// Counts clients inherited from the previous program that do not fit into `quota`.
-    pub(in crate::node) surplus: Quota,
+    pub(in crate::node) surplus: ClientConnectionQuota,
     pub accepted: AtomicU64,
     /// Listeners accept only while they hold this for reading. `interrupt` makes them release it.
     pub(in crate::node) accepting: RwLock<()>,
@@ -261,21 +261,21 @@ pub struct DurusPort {
     pub admission: Arc<IpAllowlistFilter>,
 }
 
-impl DurusPort {
+impl SharedClientState {
     pub fn new(
         taken: &packmaster_core::durus::Limits,
         names: super::client_names::ClientNames,
         limits: Arc<LimitHitCounters>,
         admission: Arc<IpAllowlistFilter>,
         to_core: &InputSender,
-        stop: &StopSeen,
+        stop: &ShutdownReceiver,
         log: &Logger,
-    ) -> Arc<DurusPort> {
-        Arc::new(DurusPort {
+    ) -> Arc<SharedClientState> {
+        Arc::new(SharedClientState {
             names,
-            clients: Clients::default(),
-            quota: Quota::new(taken.clients_max),
-            surplus: Quota::new(tokio::sync::Semaphore::MAX_PERMITS),
+            clients: ClientConnectionTable::default(),
+            quota: ClientConnectionQuota::new(taken.clients_max),
+            surplus: ClientConnectionQuota::new(tokio::sync::Semaphore::MAX_PERMITS),
             session_bytes_max: usize::try_from(taken.session_bytes_max).unwrap_or(usize::MAX),
             stalled: Duration::from_millis(taken.command_max_ms),
             limits,
@@ -312,10 +312,10 @@ impl DurusPort {
 
 /// Serves an admitted client until its connection ends.
 pub(in crate::node) async fn serve(
-    port: &DurusPort,
+    port: &SharedClientState,
     conn: ConnId,
     stream: ClientSocket,
-    access: Access,
+    access: ListenerPolicy,
     from: &str,
     listener: &Arc<str>,
 ) {
@@ -342,9 +342,9 @@ pub(in crate::node) async fn serve(
 }
 
 async fn converse(
-    port: &DurusPort,
+    port: &SharedClientState,
     conn: ConnId,
-    access: Access,
+    access: ListenerPolicy,
     stream: ClientSocket,
     listener: Arc<str>,
 ) -> ConnectionEnd {
@@ -402,7 +402,7 @@ struct ReadHalf {
     says_end: Option<oneshot::Sender<ConnectionEnd>>,
 }
 
-impl Source for ReadHalf {
+impl SocketInputSource for ReadHalf {
     fn fd(&self) -> BorrowedFd<'_> {
         self.stream.as_fd()
     }
@@ -448,7 +448,7 @@ enum ConnectionEnd {
 
 /// The sending side of one client's connection.
 struct WriteHalf<'a> {
-    port: &'a DurusPort,
+    port: &'a SharedClientState,
     conn: ConnId,
     stream: &'a ClientSocket,
     unsent: &'a SendBacklogMeter,
@@ -524,9 +524,11 @@ impl WriteHalf<'_> {
     }
 }
 
-// The name under which 0.3.0 exported it.
+// The names under which 0.3.0 exported these.
 #[doc(hidden)]
-pub use self::CloseCause as Closing;
+pub use self::{
+    ClientConnectionTable as Clients, CloseCause as Closing, SharedClientState as DurusPort,
+};
 
 // The name under which 0.3.0 exported it.
 #[doc(hidden)]

@@ -11,7 +11,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use packmaster_core::durus::Access;
+use packmaster_core::durus::ListenerPolicy;
 use packmaster_core::node::Input;
 use packmaster_core::types::ConnId;
 use slog::{Logger, info, warn};
@@ -22,14 +22,14 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::connections as clients;
-use super::connections::DurusPort;
-use super::limits::{self, Quota};
+use super::connections::SharedClientState;
+use super::limits::{self, ClientConnectionQuota};
 use crate::config::{DurusAddress, Listener, Networks, UnixSocketPermissions};
 use crate::net::activation::SystemdListener;
 use crate::net::admission::PortKind;
-use crate::net::bind::{Accepted, BoundDurusListener, ClientSocket};
-use crate::net::sockets::StopSeen;
-use crate::net::strangers::{Place, StrangerSlots};
+use crate::net::bind::{AcceptedStream, BoundDurusListener, ClientSocket};
+use crate::net::sockets::ShutdownReceiver;
+use crate::net::strangers::{Place, UnknownConnectionSlots};
 use crate::net::{ACCEPT_PAUSE, ServeError, bind, tls_port};
 use crate::security::{AcceptedCallerKind, PortTls};
 
@@ -42,8 +42,8 @@ pub const FILES_PER_TLS_CLIENT: u64 = 3;
 #[derive(Default)]
 pub struct ListenerAccessRules {
     allow: Option<Networks>,
-    access: Access,
-    quota: Option<Quota>,
+    access: ListenerPolicy,
+    quota: Option<ClientConnectionQuota>,
     tls: Option<Arc<PortTls>>,
 }
 
@@ -56,7 +56,7 @@ impl ListenerAccessRules {
         Ok(ListenerAccessRules {
             allow: Some(listener.allow.clone()),
             access: listener.access,
-            quota: listener.clients_max.map(Quota::new),
+            quota: listener.clients_max.map(ClientConnectionQuota::new),
             tls: tls_port::open(listener.tls.as_ref(), AcceptedCallerKind::Clients, cluster, log)?,
         })
     }
@@ -104,11 +104,11 @@ pub struct InheritedClient {
 
 /// Accepts connections until the signal `until`. Closes them when the port stops, and waits for them to end.
 pub async fn accept(
-    port: Arc<DurusPort>,
+    port: Arc<SharedClientState>,
     listener: Arc<BoundDurusListener>,
     rules: ListenerAccessRules,
     inherited: Vec<InheritedClient>,
-    until: StopSeen,
+    until: ShutdownReceiver,
 ) {
     let gate = Arc::new(ListenerContext {
         port: port.clone(),
@@ -116,10 +116,10 @@ pub async fn accept(
         rules,
     });
     let mut connections = JoinSet::new();
-    let mut handshakes = StrangerSlots::new(HANDSHAKES_MAX);
+    let mut handshakes = UnknownConnectionSlots::new(HANDSHAKES_MAX);
     for InheritedClient { conn, from, socket } in inherited {
         // A lower limit applies to new clients only.
-        let own = gate.rules.quota.iter().filter_map(Quota::take);
+        let own = gate.rules.quota.iter().filter_map(ClientConnectionQuota::take);
         let counted = own.chain(port.quota.take().or_else(|| port.surplus.take())).collect();
         match ClientSocket::new(socket).ok() {
             Some(stream) => {
@@ -141,7 +141,7 @@ pub async fn accept(
         };
         match (accepted, gate.rules.tls.clone()) {
             (Ok((_, Some(from), _)), _) if !gate.admits(from) => {}
-            (Ok((Accepted::Tcp(stream), _, from)), Some(tls)) => {
+            (Ok((AcceptedStream::Tcp(stream), _, from)), Some(tls)) => {
                 connections.spawn(gate.clone().serve_tls(
                     tls,
                     stream,
@@ -177,7 +177,7 @@ pub async fn accept(
 
 /// What the connections of one listener share.
 struct ListenerContext {
-    port: Arc<DurusPort>,
+    port: Arc<SharedClientState>,
     name: Arc<str>,
     rules: ListenerAccessRules,
 }
@@ -200,7 +200,7 @@ impl ListenerContext {
     }
 
     fn count(&self, from: &str) -> Option<QuotaShare> {
-        let take = |(quota, place): (&Quota, &str)| {
+        let take = |(quota, place): (&ClientConnectionQuota, &str)| {
             let taken = quota.take();
             if taken.is_none() {
                 let why = format!("there are already {} at this {place}", quota.max);
@@ -248,7 +248,7 @@ impl ListenerContext {
             shown.map_or(from.clone(), |principal| format!("{} from {from}", principal.name));
         let Some(_counted) = self.count(&from) else { return Ok(()) };
         let (inner, outer) = UnixStream::pair()?;
-        let inner = ClientSocket::of(Accepted::Unix(inner))?;
+        let inner = ClientSocket::of(AcceptedStream::Unix(inner))?;
         let certificate = socket.peer_certificate();
         let mut session =
             pin!(clients::serve(port, port.next_conn(), inner, rules.access, &from, name));
@@ -270,12 +270,12 @@ impl ListenerContext {
 
 /// Serves an administrator's connection as a Durus client. No quota applies, since such connections are few.
 pub(in crate::node) async fn serve_administrator(
-    port: Arc<DurusPort>,
+    port: Arc<SharedClientState>,
     socket: impl AsyncRead + AsyncWrite,
     from: String,
 ) -> io::Result<()> {
     let (inner, outer) = UnixStream::pair()?;
-    let inner = ClientSocket::of(Accepted::Unix(inner))?;
+    let inner = ClientSocket::of(AcceptedStream::Unix(inner))?;
     // A separate task reports the session's end to the core even if this future is dropped.
     tokio::spawn(async move {
         clients::serve(

@@ -40,14 +40,14 @@ struct LimitHitCounter {
 
 /// A limit for the number of connected clients.
 #[derive(Clone)]
-pub struct Quota {
+pub struct ClientConnectionQuota {
     free: Arc<Semaphore>,
     pub max: usize,
 }
 
-impl Quota {
-    pub fn new(max: usize) -> Quota {
-        Quota { free: Arc::new(Semaphore::new(max)), max }
+impl ClientConnectionQuota {
+    pub fn new(max: usize) -> ClientConnectionQuota {
+        ClientConnectionQuota { free: Arc::new(Semaphore::new(max)), max }
     }
 
     pub fn taken(&self) -> usize {
@@ -142,9 +142,9 @@ fn files_allowed() -> Option<(u64, u64)> {
     Some((words.next()??, words.next()??))
 }
 
-// The name under which 0.3.0 exported it.
+// The names under which 0.3.0 exported these.
 #[doc(hidden)]
-pub use self::LogThrottle as Seldom;
+pub use self::{ClientConnectionQuota as Quota, LogThrottle as Seldom};
 
 // The name under which 0.3.0 exported it.
 #[doc(hidden)]

@@ -24,11 +24,11 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::net::bind::{Accepted, ClientSocket};
+use crate::net::bind::{AcceptedStream, ClientSocket};
 use crate::net::frame;
 use crate::net::frame::{FrameError, FrameParseOutcome, FrameReader};
 use crate::runtime::reactor;
-use crate::runtime::reactor::{InputSender, ReadStatus, Source};
+use crate::runtime::reactor::{InputSender, ReadStatus, SocketInputSource};
 use crate::security::{MaybeTlsStream, TlsRecordCodec};
 use crate::system::lock;
 
@@ -102,7 +102,8 @@ impl ProxyLinks {
         let other = stream.peer_addr()?.ip();
         let is_local = other.is_loopback() || other == stream.local_addr()?.ip();
         let ((unsent, queued), (end, mut ended)) = (unbounded_channel(), unbounded_channel());
-        let (stream, records) = (ClientSocket::of(Accepted::Tcp(stream))?, records.map(Mutex::new));
+        let (stream, records) =
+            (ClientSocket::of(AcceptedStream::Tcp(stream))?, records.map(Mutex::new));
         let (unsent, unsent_bytes, sends_busy) =
             (Mutex::new(unsent), AtomicUsize::new(0), watch::Sender::new(false));
         let link = Arc::new(Link { stream, records, unsent_bytes, unsent, sends_busy, end });
@@ -256,7 +257,7 @@ impl ReadHalf {
     }
 }
 
-impl Source for ReadHalf {
+impl SocketInputSource for ReadHalf {
     fn fd(&self) -> BorrowedFd<'_> {
         self.link.stream.as_fd()
     }

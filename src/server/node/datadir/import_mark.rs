@@ -156,7 +156,7 @@ pub struct EarlierImport {
     pub is_unchanged: bool,
 }
 
-struct MarkerFile {
+struct ParsedImportMarker {
     path: PathBuf,
     /// The imported file that it refers to.
     imported: PathBuf,
@@ -164,12 +164,12 @@ struct MarkerFile {
 }
 
 /// The marker files in a directory.
-fn marks_in(directory: &Path) -> impl Iterator<Item = MarkerFile> {
+fn marks_in(directory: &Path) -> impl Iterator<Item = ParsedImportMarker> {
     fs::read_dir(directory).into_iter().flatten().flatten().filter_map(|entry| {
         let (path, name) = (entry.path(), entry.file_name().into_string().ok()?);
         let (file, _) = name.rsplit_once(SUFFIX).filter(|(_, hash)| hash.len() == 8)?;
         let text = fs::read_to_string(&path).ok()?;
-        Some(MarkerFile { imported: path.with_file_name(file), path, text })
+        Some(ParsedImportMarker { imported: path.with_file_name(file), path, text })
     })
 }
 
@@ -191,7 +191,9 @@ pub fn earlier_imports(file: &Path) -> Vec<EarlierImport> {
     names.dedup();
     let mut found = Vec::new();
     for name in names {
-        for MarkerFile { path, imported, text } in name.parent().into_iter().flat_map(marks_in) {
+        for ParsedImportMarker { path, imported, text } in
+            name.parent().into_iter().flat_map(marks_in)
+        {
             let is_same_version = text.lines().any(|line| Some(line) == version.as_deref());
             let Some(data) =
                 marked_directory(&text).filter(|_| imported == name || is_same_version)

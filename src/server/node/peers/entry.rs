@@ -6,15 +6,15 @@ use bytes::Bytes;
 use packmaster_proto::entry::{NodeRequest, Request};
 use tokio::time::timeout;
 
-use super::listener::{PeerPort, ProtocolError};
+use super::listener::{PeerPortContext, ProtocolError};
 use crate::net::HELLO_WITHIN;
 use crate::net::frame::{self, FrameError, FrameReader};
-use crate::node::admin::enrolment::{Caller, EnrolmentMessage, answer_caller};
+use crate::node::admin::enrolment::{EnrolmentCaller, EnrolmentMessage, answer_caller};
 use crate::security::MaybeTlsStream;
 use crate::security::issuing::CertificateFields;
 
 pub(super) async fn converse(
-    port: &PeerPort,
+    port: &PeerPortContext,
     mut frames: FrameReader<MaybeTlsStream>,
     first: Bytes,
     from: IpAddr,
@@ -33,7 +33,7 @@ pub(super) async fn converse(
         port.book.announce(node, address);
         port.bells.heard(node);
     };
-    let caller = Caller { certificate: caller, address: from, look_at: &look_at };
+    let caller = EnrolmentCaller { certificate: caller, address: from, look_at: &look_at };
     let reply = answer_caller(enrolment, &port.gateway, call, caller).await;
     timeout(HELLO_WITHIN, frame::send(frames.stream(), &reply))
         .await

@@ -17,7 +17,7 @@ use packmaster_proto::control::{Hello, Lane};
 
 use super::address_book::{self, AddressBook};
 use super::agreed;
-use super::tokens::Tokens;
+use super::tokens::AddressValidationTokens;
 use crate::config::{Config, Member, host_and_port};
 use crate::node::datadir::identity::IdentityError;
 use crate::security::{Identity, Role};
@@ -32,7 +32,7 @@ pub struct OwnIdentity {
     pub disk_uuid: [u8; 16],
     /// Settings that should be the same on all nodes (see `agreed`).
     pub agreed: Arc<[String]>,
-    pub tokens: Tokens,
+    pub tokens: AddressValidationTokens,
     /// The greatest id that a member ever had; 0 while this node has no state of the cluster.
     pub last_node: Arc<AtomicU64>,
     /// Distinguishes this cluster from others with the same name. Set once the core knows it.
@@ -111,7 +111,7 @@ impl OwnIdentity {
             boot,
             disk_uuid,
             agreed: agreed::of(config).into(),
-            tokens: Tokens::new(others).map_err(IdentityError::Random)?,
+            tokens: AddressValidationTokens::new(others).map_err(IdentityError::Random)?,
             last_node: Arc::default(),
             origin: Arc::default(),
             moved: Arc::default(),
@@ -258,7 +258,7 @@ mod tests {
             name: "n1".into(),
             disk_uuid: [7; 16],
             agreed: Arc::default(),
-            tokens: Tokens::default(),
+            tokens: AddressValidationTokens::default(),
             last_node: Arc::default(),
             origin: Arc::default(),
             moved: Arc::default(),

@@ -17,15 +17,15 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::hello::{HelloError, PeerKind};
-use super::listener::{PeerPort, ProtocolError, answer_admin};
+use super::listener::{PeerPortContext, ProtocolError, answer_admin};
 use super::loopback_user;
 use super::relay::{self, RelayTarget};
-use crate::config::{Config, HostSocket, HostSystemFiles, UnixSocketPermissions};
+use crate::config::{Config, CtlSocketConfig, HostSystemFiles, UnixSocketPermissions};
 use crate::enrolment::findable;
-use crate::enrolment::home::Home;
+use crate::enrolment::home::EnrolmentDirectory;
 use crate::net::bind::{BindError, unix};
 use crate::net::frame::{FrameReader, HELLO_BYTES_MAX};
-use crate::net::strangers::{Place, StrangerSlots};
+use crate::net::strangers::{Place, UnknownConnectionSlots};
 use crate::net::unix_socket::SocketFile;
 use crate::net::{ACCEPT_PAUSE, HELLO_WITHIN, frame, unix_socket};
 use crate::security::{Identity, Principal, Role};
@@ -38,7 +38,7 @@ pub struct HostListener {
     // Fields are dropped in this order.
     sockets: Vec<UnixListener>,
     _file: Option<SocketFile>,
-    rules: HostSocket,
+    rules: CtlSocketConfig,
 }
 
 impl HostListener {
@@ -85,7 +85,7 @@ pub fn bind(config: &Config, log: &Logger) -> Result<Option<HostListener>, BindE
                 "path" => &name, "why" => %error);
         }
     }
-    if Home::of_node(config).is_some() {
+    if EnrolmentDirectory::of_node(config).is_some() {
         let address =
             SocketAddr::from_abstract_name(findable::name(&config.cluster, &config.me().name));
         let listener =
@@ -96,9 +96,9 @@ pub fn bind(config: &Config, log: &Logger) -> Result<Option<HostListener>, BindE
 }
 
 /// Accepts until the node stops.
-pub async fn accept(port: Arc<PeerPort>, listener: HostListener) {
+pub async fn accept(port: Arc<PeerPortContext>, listener: HostListener) {
     let mut connections = JoinSet::new();
-    let mut places = StrangerSlots::default();
+    let mut places = UnknownConnectionSlots::default();
     let rules = Arc::new(listener.rules.clone());
     loop {
         let accepted = tokio::select! {
@@ -129,9 +129,9 @@ pub async fn accept(port: Arc<PeerPort>, listener: HostListener) {
 }
 
 async fn converse(
-    port: &PeerPort,
+    port: &PeerPortContext,
     stream: UnixStream,
-    rules: &HostSocket,
+    rules: &CtlSocketConfig,
     mut place: Place,
 ) -> Result<(), ProtocolError> {
     let user = stream.peer_cred().map_err(frame::FrameError::Io)?.uid();
@@ -199,7 +199,7 @@ enum AccessError {
 pub(super) async fn identify_on_loopback(
     hello: &Hello,
     ends: (std::net::SocketAddr, std::net::SocketAddr),
-    rules: &HostSocket,
+    rules: &CtlSocketConfig,
     cluster: &str,
 ) -> Result<Principal, String> {
     let needed = match hello {
@@ -220,7 +220,7 @@ pub(super) async fn identify_on_loopback(
 }
 
 /// The role of a user of this host.
-fn identify(user: u32, rules: &HostSocket, cluster: &str) -> Result<Identity, AccessError> {
+fn identify(user: u32, rules: &CtlSocketConfig, cluster: &str) -> Result<Identity, AccessError> {
     let known = User::from_uid(Uid::from_raw(user)).ok().flatten();
     let name = known.as_ref().map_or_else(|| format!("user {user}"), |known| known.name.clone());
     let trusted = user == 0 || user == Uid::effective().as_raw();
@@ -234,7 +234,7 @@ fn identify(user: u32, rules: &HostSocket, cluster: &str) -> Result<Identity, Ac
 }
 
 /// The greatest role that one of the user's groups has.
-fn of_groups(user: &User, rules: &HostSocket) -> Option<Role> {
+fn of_groups(user: &User, rules: &CtlSocketConfig) -> Option<Role> {
     let name = CString::new(user.name.as_str()).ok()?;
     let groups = getgrouplist(&name, user.gid).ok()?;
     let is_in = |group: &str| {
@@ -251,7 +251,7 @@ mod tests {
 
     #[test]
     fn groups_give_roles_and_the_greatest_one_counts() {
-        let rules = |roles: &[(&str, Role)]| HostSocket {
+        let rules = |roles: &[(&str, Role)]| CtlSocketConfig {
             path: None,
             roles: roles.iter().map(|(group, role)| ((*group).to_owned(), *role)).collect(),
         };

@@ -29,7 +29,7 @@ use super::address_book;
 use super::hello::{HelloError, OwnIdentity};
 use crate::config::{Config, Member};
 use crate::disk::posix::PosixDisk;
-use crate::enrolment::home::Home;
+use crate::enrolment::home::EnrolmentDirectory;
 use crate::net::frame;
 use crate::net::frame::{FrameError, FrameReader, HELLO_BYTES_MAX};
 use crate::node::admin::enrolment::{is_joining, why_not_admitted};
@@ -200,7 +200,7 @@ async fn wait_for_members(
                     true => {
                         "If the members are lost for good, stop this node and see `packmaster ctl rescue show --help`"
                     }
-                    false if Home::of_node(config).is_some() => {
+                    false if EnrolmentDirectory::of_node(config).is_some() => {
                         "If this node was removed, it needs a new invitation: packmaster invite"
                     }
                     false => {

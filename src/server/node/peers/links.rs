@@ -46,8 +46,8 @@ use super::hello::OwnIdentity;
 use crate::config::Member;
 use crate::net::connection::{Connection, UnsentBytes};
 use crate::net::frame;
-use crate::net::route::{Failure, PeerConnector};
-use crate::net::sockets::StopSeen;
+use crate::net::route::{ConnectFailure, PeerConnector};
+use crate::net::sockets::ShutdownReceiver;
 use crate::node::clients::limits;
 use crate::node::clients::limits::LimitHitCounters;
 use crate::runtime::reactor::InputSender;
@@ -90,7 +90,7 @@ pub struct SharedLinkContext {
     pub limits: Arc<LimitHitCounters>,
     /// Limit for the data that waits on one link, in bytes.
     pub queued_bytes_max: usize,
-    pub stop: StopSeen,
+    pub stop: ShutdownReceiver,
     pub log: Logger,
     pub runtime: Handle,
 }
@@ -101,18 +101,18 @@ type Addresses = (String, Option<String>);
 /// The end of one link through which the core's thread sends.
 struct LinkSender {
     queue: UnboundedSender<QueuedMessage>,
-    gate: Arc<SendGate>,
+    gate: Arc<SharedLinkState>,
     peer: NodeId,
     lane: Lane,
     limits: Arc<LimitHitCounters>,
-    /// The short messages of this round. `round_era` is their era (see `SendGate::era`).
+    /// The short messages of this round. `round_era` is their era (see `SharedLinkState::era`).
     round: BytesMut,
     round_era: u64,
 }
 
 /// State that is shared by the sender, the task and the listener.
 #[derive(Default)]
-struct SendGate {
+struct SharedLinkState {
     /// Whether new messages are queued; otherwise they are dropped.
     accepts: AtomicBool,
     /// A counter that grows when queued messages become obsolete. Messages queued in an earlier era are dropped unless
@@ -155,7 +155,7 @@ enum QueuedPayload {
 /// Counts `bytes` towards the length of a link's queue until it is dropped.
 struct QueuedBytesGuard {
     bytes: usize,
-    gate: Arc<SendGate>,
+    gate: Arc<SharedLinkState>,
 }
 
 impl Drop for QueuedBytesGuard {
@@ -166,7 +166,7 @@ impl Drop for QueuedBytesGuard {
 
 /// The listener uses this to report what it sees of the peers' own connections.
 #[derive(Clone, Default)]
-pub struct InboundPeerNotifier(Arc<Mutex<BTreeMap<NodeId, Arc<SendGate>>>>);
+pub struct InboundPeerNotifier(Arc<Mutex<BTreeMap<NodeId, Arc<SharedLinkState>>>>);
 
 impl InboundPeerNotifier {
     /// The peer has opened its control connection, so it is running.
@@ -234,8 +234,8 @@ impl Links {
         let SharedLinkContext { me, guard, to_core, limits, queued_bytes_max, stop, log, runtime } =
             &self.wiring;
         me.tokens.add(peer.id);
-        let gates: [Arc<SendGate>; LANES.len()] =
-            std::array::from_fn(|_| Arc::new(SendGate::new(*queued_bytes_max)));
+        let gates: [Arc<SharedLinkState>; LANES.len()] =
+            std::array::from_fn(|_| Arc::new(SharedLinkState::new(*queued_bytes_max)));
         let is_elsewhere = Arc::new(AtomicBool::new(false));
         let lanes = LANES.map(|lane| {
             let (queue, queued) = unbounded_channel();
@@ -355,7 +355,7 @@ impl LinkSender {
     }
 }
 
-impl SendGate {
+impl SharedLinkState {
     /// Starts a new era, so that the messages queued so far are not sent.
     fn new_era(&self) {
         self.era.fetch_add(1, Ordering::AcqRel);
@@ -367,8 +367,12 @@ impl SendGate {
         self.new_era();
     }
 
-    fn new(queued_bytes_max: usize) -> SendGate {
-        SendGate { accepts: AtomicBool::new(true), queued_bytes_max, ..SendGate::default() }
+    fn new(queued_bytes_max: usize) -> SharedLinkState {
+        SharedLinkState {
+            accepts: AtomicBool::new(true),
+            queued_bytes_max,
+            ..SharedLinkState::default()
+        }
     }
 }
 
@@ -383,13 +387,13 @@ struct OutboundLinkTask {
     peer: Member,
     routes: MemberConnectors,
     lane: Lane,
-    gate: Arc<SendGate>,
+    gate: Arc<SharedLinkState>,
     queued: UnboundedReceiver<QueuedMessage>,
-    control: Arc<SendGate>,
+    control: Arc<SharedLinkState>,
     /// On the control link: the gates of the other lanes.
-    others: Vec<Arc<SendGate>>,
+    others: Vec<Arc<SharedLinkState>>,
     to_core: InputSender,
-    stop: StopSeen,
+    stop: ShutdownReceiver,
     log: Logger,
     /// The link has been open. On the control link: the core considers the peer connected.
     up: bool,
@@ -411,7 +415,7 @@ enum LinkEnd {
 async fn next_batch(
     queued: &mut UnboundedReceiver<QueuedMessage>,
     batch: &mut Vec<QueuedMessage>,
-    gate: &SendGate,
+    gate: &SharedLinkState,
     line: &Connection,
 ) -> std::io::Result<()> {
     while gate.pulses.load(Ordering::Acquire) {
@@ -435,7 +439,7 @@ async fn next_batch(
 
 async fn write_queued(
     queued: &mut UnboundedReceiver<QueuedMessage>,
-    gate: &SendGate,
+    gate: &SharedLinkState,
     line: &Arc<Connection>,
 ) -> LinkEnd {
     let mut batch = Vec::with_capacity(BATCH_MAX);
@@ -484,7 +488,7 @@ async fn write_queued(
     }
 }
 
-async fn overflow(gate: &SendGate) {
+async fn overflow(gate: &SharedLinkState) {
     loop {
         gate.overflow.notified().await;
         // The notification may be left over from the last connection.
@@ -495,10 +499,10 @@ async fn overflow(gate: &SendGate) {
 }
 
 /// Checks the peer's port on each request, and returns once the port refuses connections.
-async fn refused(gate: &SendGate, route: &PeerConnector) {
+async fn refused(gate: &SharedLinkState, route: &PeerConnector) {
     loop {
         gate.verify.notified().await;
-        if matches!(route.connect().await, Err(Failure::Refused)) {
+        if matches!(route.connect().await, Err(ConnectFailure::Refused)) {
             return;
         }
     }

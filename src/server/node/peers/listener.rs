@@ -32,12 +32,12 @@ pub use crate::net::ACCEPT_PAUSE;
 use crate::net::admission::{IpAllowlistFilter, PortKind};
 use crate::net::frame::{ADMIN_BYTES_MAX, FrameError, FrameReader, HELLO_BYTES_MAX};
 use crate::net::handshakes::TlsHandshakeScheduler;
-use crate::net::sockets::{StopSeen, tune};
-use crate::net::strangers::{Place, StrangerSlots};
+use crate::net::sockets::{ShutdownReceiver, tune};
+use crate::net::strangers::{Place, UnknownConnectionSlots};
 use crate::net::{HELLO_WITHIN, frame};
 use crate::node::admin::admin_gateway::AdminGateway;
 use crate::node::admin::enrolment::Move;
-use crate::node::clients::limits::Quota;
+use crate::node::clients::limits::ClientConnectionQuota;
 use crate::node::clients::proxy_link::ProxyLinks;
 use crate::runtime::reactor::InputSender;
 use crate::security::{HandshakeError, MaybeTlsStream, Principal, Role, TransportSecurity};
@@ -49,7 +49,7 @@ mod latest_connections;
 mod read_half;
 
 /// The state that all connections on the peer port share.
-pub struct PeerPort {
+pub struct PeerPortContext {
     pub book: AddressBook,
     pub me: OwnIdentity,
     pub guard: TransportSecurity,
@@ -57,17 +57,17 @@ pub struct PeerPort {
     pub gateway: AdminGateway,
     pub bells: InboundPeerNotifier,
     pub log: Logger,
-    pub stop: StopSeen,
+    pub stop: ShutdownReceiver,
     pub current: LatestConnections,
     pub refusals: RefusalLogThrottles,
     pub handshakes: TlsHandshakeScheduler,
     pub admission: Arc<IpAllowlistFilter>,
     pub proxies: ProxyLinks,
     /// The quota of Durus clients. A proxy counts as one client.
-    pub quota: Quota,
+    pub quota: ClientConnectionQuota,
 }
 
-impl PeerPort {
+impl PeerPortContext {
     /// The rules for connections that are accepted now.
     fn accepting(&self) -> TransportSecurity {
         if self.gateway.enrolment().is_some_and(|enrolment| enrolment.is_private()) {
@@ -126,9 +126,9 @@ pub(in crate::node) enum ProtocolError {
 }
 
 /// Accepts connections until the node stops. Each connection notices the stop by itself.
-pub async fn accept(port: Arc<PeerPort>, mut listener: TcpListener) {
+pub async fn accept(port: Arc<PeerPortContext>, mut listener: TcpListener) {
     let mut connections = JoinSet::new();
-    let mut places = StrangerSlots::default();
+    let mut places = UnknownConnectionSlots::default();
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
@@ -171,7 +171,7 @@ async fn listen_at(
     listener
 }
 
-async fn serve(port: Arc<PeerPort>, stream: TcpStream, from: SocketAddr, place: Place) {
+async fn serve(port: Arc<PeerPortContext>, stream: TcpStream, from: SocketAddr, place: Place) {
     let ended = tokio::select! {
         ended = converse(&port, stream, from, place) => ended,
         () = port.stop.seen() => Ok(()),
@@ -199,7 +199,7 @@ async fn serve(port: Arc<PeerPort>, stream: TcpStream, from: SocketAddr, place: 
 }
 
 async fn converse(
-    port: &PeerPort,
+    port: &PeerPortContext,
     stream: TcpStream,
     from: SocketAddr,
     mut place: Place,
@@ -337,7 +337,7 @@ async fn converse(
 }
 
 async fn serve_proxy(
-    port: &PeerPort,
+    port: &PeerPortContext,
     mut frames: FrameReader<MaybeTlsStream>,
     shown: &Principal,
 ) -> Result<(), ProtocolError> {
@@ -357,7 +357,7 @@ async fn serve_proxy(
 
 /// Performs the handshake, and reads the first message. The caller limits the time.
 async fn greet(
-    port: &PeerPort,
+    port: &PeerPortContext,
     stream: TcpStream,
 ) -> Result<(FrameReader<MaybeTlsStream>, Option<Bytes>), ProtocolError> {
     let mut frames = FrameReader::new(port.handshakes.accept(port.accepting(), stream).await?);
@@ -371,9 +371,9 @@ async fn greet(
     Ok((frames, first))
 }
 
-// The name under which 0.3.0 exported it.
+// The names under which 0.3.0 exported these.
 #[doc(hidden)]
-pub use self::LatestConnections as Current;
+pub use self::{LatestConnections as Current, PeerPortContext as PeerPort};
 
 // The name under which 0.3.0 exported it.
 #[doc(hidden)]

@@ -13,7 +13,7 @@ use packmaster_proto::control::{Hello, HostUser};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::listener::PeerPort;
+use super::listener::PeerPortContext;
 use crate::net::frame::{self, FrameReader, HELLO_BYTES_MAX};
 use crate::security::{Identity, MaybeTlsStream, Principal, Role};
 
@@ -29,7 +29,7 @@ pub(super) enum RelayTarget {
 
 /// Opens the route to a member. None if this node does not or cannot relay there; then `ctl` connects directly.
 pub(super) async fn open(
-    port: &PeerPort,
+    port: &PeerPortContext,
     address: &str,
     user: &Identity,
     uid: u32,
@@ -59,7 +59,11 @@ pub(super) async fn open(
 }
 
 /// The user on whose behalf the owner of this certificate connects. None unless that owner is a member.
-pub(super) fn relayed_user(port: &PeerPort, hello: &Hello, shown: &Identity) -> Option<Principal> {
+pub(super) fn relayed_user(
+    port: &PeerPortContext,
+    hello: &Hello,
+    shown: &Identity,
+) -> Option<Principal> {
     port.gateway.enrolment()?;
     let user = hello.on_behalf_of.as_ref().filter(|_| hello.node == 0 && !hello.proxy)?;
     let is_it =

@@ -35,7 +35,7 @@ const NAME_LAGS: Duration = Duration::from_secs(45);
 
 /// The address validation tokens that this node has exchanged with each peer.
 #[derive(Clone, Default)]
-pub struct Tokens(Arc<Mutex<BTreeMap<NodeId, PeerTokenState>>>);
+pub struct AddressValidationTokens(Arc<Mutex<BTreeMap<NodeId, PeerTokenState>>>);
 
 /// A random token.
 fn new_token() -> Result<Bytes, getrandom::Error> {
@@ -59,7 +59,7 @@ struct PeerTokenState {
 
 /// The result of checking a hello's tokens.
 #[derive(Debug, PartialEq)]
-pub struct HelloVerdict {
+pub struct TokenCheckResult {
     /// The hello comes from the process at the member's address.
     pub proved: bool,
     /// The hello has brought a new token, so connections to this member may be accepted now.
@@ -68,14 +68,16 @@ pub struct HelloVerdict {
     pub stranger: bool,
 }
 
-impl Tokens {
-    pub fn new(peers: impl Iterator<Item = NodeId>) -> Result<Tokens, getrandom::Error> {
+impl AddressValidationTokens {
+    pub fn new(
+        peers: impl Iterator<Item = NodeId>,
+    ) -> Result<AddressValidationTokens, getrandom::Error> {
         let mut all = BTreeMap::new();
         for peer in peers {
             let ours = new_token()?;
             all.insert(peer, PeerTokenState { ours, ..PeerTokenState::default() });
         }
-        Ok(Tokens(Arc::new(Mutex::new(all))))
+        Ok(AddressValidationTokens(Arc::new(Mutex::new(all))))
     }
 
     /// Creates the token for a member that has joined.
@@ -103,10 +105,10 @@ impl Tokens {
     }
 
     /// Checks the tokens in the hello of a connection in `peer`'s name.
-    pub fn check_hello(&self, peer: NodeId, hello: &Hello, now: Instant) -> HelloVerdict {
+    pub fn check_hello(&self, peer: NodeId, hello: &Hello, now: Instant) -> TokenCheckResult {
         let mut all = lock(&self.0);
         let Some(peer) = all.get_mut(&peer) else {
-            return HelloVerdict { proved: false, news: false, stranger: true };
+            return TokenCheckResult { proved: false, news: false, stranger: true };
         };
         let token = Some(&hello.token).filter(|token| token.len() == LEN);
         let known =
@@ -117,7 +119,7 @@ impl Tokens {
             peer.turned_away = None;
             peer.claimed.retain(|claimed| *claimed != hello.token);
             peer.proved = token.cloned().or(peer.proved.take());
-            return HelloVerdict { proved, news, stranger: false };
+            return TokenCheckResult { proved, news, stranger: false };
         }
         if let Some(token) = token.filter(|_| news) {
             peer.claimed.push_back(token.clone());
@@ -128,7 +130,7 @@ impl Tokens {
         let again = peer.turned_away.filter(|(_, last)| now.duration_since(*last) < QUIET);
         let since = again.map_or(now, |(since, _)| since);
         peer.turned_away = Some((since, now));
-        HelloVerdict { proved, news, stranger: now.duration_since(since) >= START }
+        TokenCheckResult { proved, news, stranger: now.duration_since(since) >= START }
     }
 
     /// Whether the refusals in `peer`'s name may only mean that `address` has a host name whose record is not up to
@@ -147,11 +149,11 @@ mod tests {
     const ONE: NodeId = NodeId(1);
     const TWO: NodeId = NodeId(2);
 
-    fn tokens(peer: NodeId) -> Tokens {
-        Tokens::new([peer].into_iter()).unwrap()
+    fn tokens(peer: NodeId) -> AddressValidationTokens {
+        AddressValidationTokens::new([peer].into_iter()).unwrap()
     }
 
-    fn greeting(of: &Tokens, to: NodeId) -> Hello {
+    fn greeting(of: &AddressValidationTokens, to: NodeId) -> Hello {
         let mut hello = Hello::default();
         of.put(to, &mut hello);
         hello
@@ -160,7 +162,7 @@ mod tests {
     #[test]
     fn two_nodes_that_connect_to_each_other_are_accepted() {
         let (one, two, now) = (tokens(TWO), tokens(ONE), Instant::now());
-        let judged = |proved, news| HelloVerdict { proved, news, stranger: false };
+        let judged = |proved, news| TokenCheckResult { proved, news, stranger: false };
         assert_eq!(two.check_hello(ONE, &greeting(&one, TWO), now), judged(false, true));
         assert_eq!(
             two.check_hello(ONE, &greeting(&one, TWO), now),

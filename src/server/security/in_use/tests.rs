@@ -56,7 +56,7 @@ fn expiry_ends_the_connections_of_administrators_only() {
 #[test]
 fn every_certificate_of_a_revoked_name_is_refused_and_a_new_one_is_not() {
     let all = Fixture::new();
-    let n1 = KeysInUse::open(all.certify(Role::Node, "n1")).unwrap();
+    let n1 = ReloadableTlsCredentials::open(all.certify(Role::Node, "n1")).unwrap();
     let renewed = chain(&all.certify(Role::Node, "n2"));
     let present = chain(&all.certify(Role::Node, "n2"));
     // An administrator with the same name keeps his certificate.
@@ -82,7 +82,7 @@ fn every_certificate_of_a_revoked_name_is_refused_and_a_new_one_is_not() {
 #[test]
 fn a_revoked_node_reads_the_other_files() {
     let all = Fixture::new();
-    let n1 = KeysInUse::open(all.certify(Role::Node, "n1")).unwrap();
+    let n1 = ReloadableTlsCredentials::open(all.certify(Role::Node, "n1")).unwrap();
     all.revoke("n1");
     assert!(n1.reload().unwrap().is_revoked);
     let error = n1.files().load().unwrap_err().to_string();

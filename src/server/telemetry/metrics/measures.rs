@@ -55,7 +55,7 @@ pub fn reason_name(reason: Reason) -> String {
 }
 
 /// The histograms and counters of a node. `register` describes each one.
-pub struct Measures {
+pub struct EventMetrics {
     pub started_wall_us: u64,
     pub commit: Histogram,
     /// The histograms in `by_part`, one for each phase of a commit, in the order of the phases.
@@ -76,11 +76,11 @@ pub struct Measures {
     latency: Mutex<CommitLatencyTotals>,
 }
 
-impl Default for Measures {
-    fn default() -> Measures {
+impl Default for EventMetrics {
+    fn default() -> EventMetrics {
         let by_part = Labelled::new_with_constructor(durations);
         let part = |name| (name, by_part.get_or_create_owned(&[("part", name)]));
-        let measures = Measures {
+        let measures = EventMetrics {
             started_wall_us: wall_us(),
             commit: durations(),
             parts: ["queue", "disk", "quorum"].map(part),
@@ -113,7 +113,7 @@ impl Default for Measures {
     }
 }
 
-impl Measures {
+impl EventMetrics {
     pub fn step(&self, input: &'static str) -> Histogram {
         self.steps.get_or_create_owned(&[("input", input)])
     }
@@ -169,7 +169,7 @@ impl Measures {
             "load_duration_seconds", "Loads of one or many objects, from the command to the last answer" => self.load;
             "sync_duration_seconds", "Syncs of clients, with which their transactions begin" => self.sync;
             "fsync_duration_seconds", "Calls of fdatasync, by file: data, raft or other" => FSYNC;
-            "step_duration_seconds", "Steps of the core, during which a node does nothing else" => self.steps;
+            "step_duration_seconds", "Steps of the event loop, during which a node does nothing else" => self.steps;
             "failover_duration_seconds", "How long clients waited for a new master, planned or not" => self.failover;
             "commits", "Stored commits of the clients of this node and its proxies" => self.commits;
             "loads", "Objects that the clients of this node and its proxies have asked for" => self.loads;

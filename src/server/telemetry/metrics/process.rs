@@ -11,7 +11,10 @@ const TICKS_PER_S: f64 = 100.0;
 
 /// Adds the build info and the metrics of the process. Values that /proc does not provide are left out.
 pub(crate) fn put(started_wall_us: u64, out: &mut Exposition) {
-    out.family("packmaster_build_info", "Which program this is; the value is always 1.");
+    out.family(
+        "packmaster_build_info",
+        "The version and the build of packmaster; the value is always 1.",
+    );
     let profile = if cfg!(debug_assertions) { "debug" } else { "release" };
     let (version, arch) = (env!("CARGO_PKG_VERSION"), std::env::consts::ARCH);
     out.sample(&[("version", version), ("profile", profile), ("arch", arch)], 1.0);

@@ -1,7 +1,7 @@
 //! The metrics that come from the status: about this node, and what it knows of the cluster.
 
 use packmaster_core::admin::model::{
-    NodeStatus, OddityStatus, PackNode, RebaseStatus, Status, Verdict,
+    NodeAnomalyStatus, NodePackProgress, NodeStatus, RebaseStatus, Status, Verdict,
 };
 use packmaster_core::admin::words::NodeRole;
 
@@ -42,7 +42,7 @@ pub fn put(status: &Status, out: &mut Exposition) {
         certificates.iter().map(|certificate| (&certificate.name, certificate.expires_seconds));
     let disbelieved = |node: &NodeStatus| -> u64 {
         let is_own =
-            |case: &&OddityStatus| case.kind == "number" && case.seen_by == status.answered_by;
+            |case: &&NodeAnomalyStatus| case.kind == "number" && case.seen_by == status.answered_by;
         node.disbelieved.iter().filter(is_own).map(|case| case.times).sum()
     };
     metrics! { out;
@@ -77,19 +77,19 @@ fn backups(backups: &Backups, out: &mut Exposition) {
             => archive.and_then(|archive| archive.behind_seconds);
         "archive_oldest_seconds", "The oldest state in the archive, in seconds since 1970."
             => archive.and_then(|archive| Some(parse_time(archive.reaches_back_to.as_deref())? / 1_000_000));
-        "archive_verified_age_seconds", "Time since all of the archive was last read back and found whole."
+        "archive_verified_age_seconds", "Time since all of the archive was last read back and found intact."
             => archive.and_then(|archive| archive.verified_seconds_ago);
         "archive_failing", "1: the last update, verification or pruning of the archive has failed." =>
             archive.map(|archive| archive.error.is_some());
         "archive_damaged", "1: objects of the archive are missing or damaged." =>
             archive.map(|archive| archive.fault.is_some());
-        "archive_gap", "1: the archive lacks states between two others." =>
+        "archive_gap", "1: some points in time within the archive cannot be restored." =>
             archive.map(|archive| archive.gap.is_some());
     }
 }
 
 /// The pack in progress, with the phase of each node.
-fn packing(nodes: &[PackNode], out: &mut Exposition) {
+fn packing(nodes: &[NodePackProgress], out: &mut Exposition) {
     let phases =
         || nodes.iter().map(|node| (node, node.phase.split(':').next().unwrap_or_default()));
     metrics! { out;
@@ -123,7 +123,7 @@ fn cluster(status: &Status, out: &mut Exposition) {
             => status.if_master_died.transactions_at_risk;
         "only_on_master_transactions", "Acknowledged transactions that no majority is known to have."
             => now.only_on_master;
-        "only_on_master_seconds", "How long this has been true of the oldest of them."
+        "only_on_master_seconds", "Age of the oldest acknowledged commit that no majority is known to have."
             => now.only_on_master_ms as f64 / 1000.0;
         "commits_wait_seconds", "How long commits have waited for every voter." => now.waits_ms as f64 / 1000.0;
         "lost_transactions_total", "Upper bound for all acknowledged transactions lost so far."
@@ -144,9 +144,9 @@ fn node(status: &Status, own: &NodeStatus, out: &mut Exposition) {
     );
     let NodeStatus { lag, disk, rot, files, .. } = own;
     metrics! { out;
-        "is_master", "1: this node is the open master." => status.master.as_ref() == Some(&own.name);
+        "is_master", "1: this node is the serving master." => status.master.as_ref() == Some(&own.name);
         "is_raft_leader", "1: this node leads Raft." => own.raft == "leader";
-        "in_step", "1: this node is the open master or follows it." => own.in_step;
+        "in_step", "1: this node is the serving master or is in sync with it." => own.in_step;
         "quarantined", "1: the acknowledgements of this node do not count." => own.quarantined.is_some();
         "failing", "1: this node reports a failure, such as a full disk." => own.failing.is_some();
         "eligible", "1: this node could become master." => own.eligible;
@@ -166,13 +166,13 @@ fn node(status: &Status, own: &NodeStatus, out: &mut Exposition) {
         "repair_fetched_bytes_total", "File data that repairs have fetched from other nodes." => own.repair_bytes;
         "rot_blocks_found_total", "Damaged 4 KiB blocks that reads have found." => rot.found_blocks;
         "rot_blocks_repaired_total", "Damaged blocks that were repaired." => rot.repaired_blocks;
-        "rot_tables_mended_total", "Blocks that were right, while their stored checksum was wrong."
+        "rot_tables_mended_total", "Intact blocks whose stored checksum was wrong and was repaired."
             => rot.vouched_blocks;
         "rot_blocks_unrepaired", "Damaged blocks that are not repaired yet."
             => rot.unrepaired.iter().map(|bad| bad.blocks).sum::<u64>();
         "files_restored_total", "Files restored after they were removed, renamed or replaced while this process ran."
             => files.restored;
-        "data_file_nameless", "1: the data file was removed and cannot be restored." => files.nameless.is_some();
+        "data_file_nameless", "1: the data file was deleted and cannot be recreated." => files.nameless.is_some();
         "certificate_expires_seconds", "When the certificate of this node expires, in seconds since 1970."
             => own.certificate.as_ref().map(|certificate| certificate.expires_seconds);
     }

@@ -20,12 +20,12 @@ pub(super) struct CommitTracer {
     /// On the master: commits that are not acknowledged yet, in the order of the file.
     open: VecDeque<CommitTrace>,
     /// On a slave: commits that are not durable yet, but only those that are logged or traced.
-    copies: VecDeque<CopyTrace>,
+    copies: VecDeque<SlaveCommitTrace>,
     pub is_master: bool,
 }
 
 /// A commit that a slave has appended, and when it did so.
-struct CopyTrace {
+struct SlaveCommitTrace {
     id: CommitId,
     seq: Seq,
     appended: Now,
@@ -66,7 +66,7 @@ impl CommitTracer {
                 push(&mut self.open, CommitTrace { id, seq, arrived, appended: now, durable: None })
             }
             None if is_wanted() && id != CommitId::NONE => {
-                push(&mut self.copies, CopyTrace { id, seq, appended: now })
+                push(&mut self.copies, SlaveCommitTrace { id, seq, appended: now })
             }
             None => {}
         }
@@ -77,7 +77,7 @@ impl CommitTracer {
         for open in self.open.range_mut(from..).take_while(|open| open.seq <= upto) {
             open.durable = Some(now);
         }
-        while let Some(CopyTrace { id, seq, appended }) =
+        while let Some(SlaveCommitTrace { id, seq, appended }) =
             self.copies.pop_front_if(|copy| copy.seq <= upto)
         {
             debug!(to.log, "commit: copied"; "trace" => %id, "seq" => seq.0, "disk_us" => micros(appended, now));

@@ -12,16 +12,16 @@ use prometheus_client::metrics::histogram::Histogram;
 
 use super::micros;
 use crate::system::lock;
-use crate::telemetry::metrics::{BOUNDS, Measures};
+use crate::telemetry::metrics::{BOUNDS, EventMetrics};
 
 /// Bounds the work for one ping, since a histogram takes one value at a time. No proxy has this many commands per ping.
 const COMMANDS_MAX: u32 = 200_000;
 
 /// On a proxy: what its clients did since the last ping.
 #[derive(Clone, Default)]
-pub struct PendingMeasures(Arc<Mutex<Option<Measured>>>);
+pub struct UnreportedProxyMetrics(Arc<Mutex<Option<Measured>>>);
 
-impl PendingMeasures {
+impl UnreportedProxyMetrics {
     pub(super) fn add(&self, milestone: &Milestone, now: Now) {
         let mut sums = lock(&self.0);
         let sums = sums.get_or_insert_default();
@@ -65,7 +65,7 @@ fn add(buckets: &mut Vec<Durations>, us: u64) {
 
 /// Adds a proxy's measures to the node's. A master has already timed these commits for the status page, though not
 /// their wait for an election.
-pub(super) fn count(measured: &Measured, is_master: bool, measures: &Measures) {
+pub(super) fn count(measured: &Measured, is_master: bool, measures: &EventMetrics) {
     let commits = observe(&measured.commits, &measures.commit);
     observe(&measured.loads, &measures.load);
     observe(&measured.syncs, &measures.sync);
@@ -104,7 +104,7 @@ mod tests {
 
     #[test]
     fn a_node_counts_each_command_of_a_proxy_in_its_bucket() {
-        let (unreported, measures) = (PendingMeasures::default(), Measures::default());
+        let (unreported, measures) = (UnreportedProxyMetrics::default(), EventMetrics::default());
         let at = |mono_us| Now { mono_us, wall_us: 0 };
         let commit =
             |seq| Milestone::Answered(DurusCommandKind::Commit(CommitId::NONE, seq), at(0));

@@ -4,8 +4,8 @@
 //! * `TOLD_AHEAD`: the old master's client learns of these transactions before a commit. The next master has other
 //!   transactions at their seqs.
 
-use super::forks::Act;
-use super::{FOR_NOW_US, MessageKind, Script, Step, Who};
+use super::forks::ScenarioSpecificStep;
+use super::{FOR_NOW_US, MessageKind, Script, ScriptTargetNode, Step};
 use crate::client::Client;
 use crate::world::World;
 
@@ -25,13 +25,13 @@ pub const LONGER_FORK: Script = {
             Commits(2),
             Equal,
             Hold(MessageKind::Appends),
-            Fork(Act::OnMaster(6)),
-            Down(Who::Master),
+            Fork(ScenarioSpecificStep::OnMaster(6)),
+            Down(ScriptTargetNode::Master),
             Drop,
-            Fork(Act::NewMaster),
-            Fork(Act::OnMaster(1)),
-            Fork(Act::Exchange),
-            Fork(Act::NewMaster),
+            Fork(ScenarioSpecificStep::NewMaster),
+            Fork(ScenarioSpecificStep::OnMaster(1)),
+            Fork(ScenarioSpecificStep::Exchange),
+            Fork(ScenarioSpecificStep::NewMaster),
             Back,
             Commits(2),
             Equal,
@@ -49,13 +49,13 @@ pub const TOLD_AHEAD: Script = {
             Commits(6),
             Equal,
             Hold(MessageKind::Appends),
-            Fork(Act::CommitBehindOthers),
-            CutOff(Who::Master),
+            Fork(ScenarioSpecificStep::CommitBehindOthers),
+            CutOff(ScriptTargetNode::Master),
             Drop,
-            Fork(Act::NewMaster),
-            Fork(Act::OnMaster(2)),
+            Fork(ScenarioSpecificStep::NewMaster),
+            Fork(ScenarioSpecificStep::OnMaster(2)),
             Back,
-            Fork(Act::Pass(2000)),
+            Fork(ScenarioSpecificStep::Pass(2000)),
             Commits(2),
             Equal,
         ],
@@ -65,7 +65,9 @@ pub const TOLD_AHEAD: Script = {
 
 impl World {
     pub(super) fn exchange_masters(&mut self) {
-        let (Some(old), new) = (self.script().away, self.who(Who::Master)) else { return };
+        let (Some(old), new) = (self.script().away, self.who(ScriptTargetNode::Master)) else {
+            return;
+        };
         if self.ledger.last_seq(old) > self.ledger.last_seq(new) {
             self.count(LONGEST_IS_OLDER);
         }
@@ -76,7 +78,7 @@ impl World {
 
     /// Three more clients of the master change a counter each. Then the master's usual client changes another counter.
     pub(super) fn commit_behind_others(&mut self) {
-        let master = self.who(Who::Master);
+        let master = self.who(ScriptTargetNode::Master);
         let before = self.ledger.last_seq(master);
         for counter in 1..=3 {
             let mut client = Client::new(2000 + counter as u64);

@@ -10,8 +10,8 @@
 
 use packmaster_proto::control::peer_message::Kind;
 
-use super::forks::Act;
-use super::{FOR_NOW_US, MessageKind, Script, Step, Who};
+use super::forks::ScenarioSpecificStep;
+use super::{FOR_NOW_US, MessageKind, Script, ScriptTargetNode, Step};
 use crate::world::World;
 
 /// Time after which a node that was cut off counts as alive again, in microseconds.
@@ -26,7 +26,15 @@ pub const LATE_ACK: Script = {
     use Step::*;
     Script {
         name: "an acknowledgement of an earlier epoch comes to the same process",
-        steps: &[Fork(Act::Five), Commits(6), Equal, Fork(Act::LateAck), Back, Commits(2), Equal],
+        steps: &[
+            Fork(ScenarioSpecificStep::Five),
+            Commits(6),
+            Equal,
+            Fork(ScenarioSpecificStep::LateAck),
+            Back,
+            Commits(2),
+            Equal,
+        ],
         reaches: &[OLD_ACK, "orphan made"],
     }
 };
@@ -36,14 +44,22 @@ pub const FAR_COMMIT: Script = {
     use Step::*;
     Script {
         name: "an append says that far more is committed than was written",
-        steps: &[Fork(Act::Five), Commits(6), Equal, Fork(Act::FarCommit), Commits(2), Equal],
+        steps: &[
+            Fork(ScenarioSpecificStep::Five),
+            Commits(6),
+            Equal,
+            Fork(ScenarioSpecificStep::FarCommit),
+            Commits(2),
+            Equal,
+        ],
         reaches: &["number not believed", "orphan made"],
     }
 };
 
 impl World {
     pub(super) fn commit_position_is_forged(&mut self) {
-        let (master, slave) = (self.who(Who::Master), self.who(Who::Slave));
+        let (master, slave) =
+            (self.who(ScriptTargetNode::Master), self.who(ScriptTargetNode::Slave));
         self.hold_back(MessageKind::Appends);
         self.script().forks.spared = Some(slave);
         self.script().forks.copies_of = Some(MessageKind::Appends);
@@ -65,7 +81,8 @@ impl World {
     }
 
     pub(super) fn ack_comes_late(&mut self) {
-        let (first, slave) = (self.who(Who::Master), self.who(Who::Slave));
+        let (first, slave) =
+            (self.who(ScriptTargetNode::Master), self.who(ScriptTargetNode::Slave));
         let others: Vec<usize> =
             (0..self.hosts.len()).filter(|node| ![first, slave].contains(node)).collect();
         // The first master and one slave have a commit that no other node has.
@@ -83,7 +100,7 @@ impl World {
         self.hold_back(MessageKind::Appends);
         self.script().forks.spared = None;
         self.wait(|world| world.ledger.master().is_some_and(|master| others.contains(&master)));
-        let second = self.who(Who::Master);
+        let second = self.who(ScriptTargetNode::Master);
         // The second master makes the slave cut its file back, but sends it nothing new.
         self.script().forks.spared = Some(slave);
         self.join(slave, &others);

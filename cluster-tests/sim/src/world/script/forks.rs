@@ -14,7 +14,7 @@ use packmaster_proto::admin::Promote;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::control::peer_message::Kind;
 
-use super::{MessageKind, Script, Step, Who};
+use super::{MessageKind, Script, ScriptTargetNode, Step};
 use crate::world::events::MessageInFlight;
 use crate::world::{Event, World};
 
@@ -35,7 +35,7 @@ pub const ASKS_ON_A_FORK: &str = "a client that was shown a lost transaction syn
 
 /// Further steps for the scripts of this module and its siblings. `Step::Fork` wraps them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Act {
+pub enum ScenarioSpecificStep {
     /// A client of the slave that elections prefer least commits. Waits until the master's disk has the commit.
     CommitOnLast,
     /// The master's client commits this many times.
@@ -109,18 +109,18 @@ pub const CUT_ID: Script = {
             Commits(6),
             Equal,
             Hold(MessageKind::Appends),
-            Fork(Act::CommitOnLast),
-            CutOff(Who::Master),
+            Fork(ScenarioSpecificStep::CommitOnLast),
+            CutOff(ScriptTargetNode::Master),
             Drop,
             Hold(MessageKind::Commits),
-            Fork(Act::NewMaster),
+            Fork(ScenarioSpecificStep::NewMaster),
             Back,
             Equal,
             // Wait until all nodes can reach the old master.
-            Fork(Act::Pass(1000)),
-            Fork(Act::PromoteBack),
+            Fork(ScenarioSpecificStep::Pass(1000)),
+            Fork(ScenarioSpecificStep::PromoteBack),
             Drop,
-            Fork(Act::Pass(2000)),
+            Fork(ScenarioSpecificStep::Pass(2000)),
             Commits(2),
             Equal,
         ],
@@ -138,14 +138,14 @@ pub const LATE_CUT: Script = {
             Equal,
             Hold(MessageKind::Appends),
             CommitOnSlave,
-            Down(Who::Master),
+            Down(ScriptTargetNode::Master),
             Drop,
             Commits(2),
-            Fork(Act::Copy(MessageKind::CommonPoints)),
+            Fork(ScenarioSpecificStep::Copy(MessageKind::CommonPoints)),
             Back,
             Equal,
-            Fork(Act::Again),
-            Fork(Act::Pass(1000)),
+            Fork(ScenarioSpecificStep::Again),
+            Fork(ScenarioSpecificStep::Pass(1000)),
             Commits(2),
             Equal,
         ],
@@ -163,10 +163,10 @@ pub const APPEND_AT_CUT: Script = {
             Equal,
             Hold(MessageKind::Appends),
             CommitOnSlave,
-            Down(Who::Master),
+            Down(ScriptTargetNode::Master),
             Drop,
             Commits(2),
-            Fork(Act::AgainAtCut(MessageKind::Appends)),
+            Fork(ScenarioSpecificStep::AgainAtCut(MessageKind::Appends)),
             Back,
             Equal,
             Commits(2),
@@ -187,14 +187,14 @@ pub const SHOWN_ALONE: Script = {
             Commits(2),
             Equal,
             Hold(MessageKind::Appends),
-            Fork(Act::OnMaster(3)),
-            CutOff(Who::Master),
+            Fork(ScenarioSpecificStep::OnMaster(3)),
+            CutOff(ScriptTargetNode::Master),
             Drop,
-            Fork(Act::NewMaster),
-            Fork(Act::AsksAway),
+            Fork(ScenarioSpecificStep::NewMaster),
+            Fork(ScenarioSpecificStep::AsksAway),
             Hold(MessageKind::CommonPoints),
             Back,
-            Fork(Act::Pass(3000)),
+            Fork(ScenarioSpecificStep::Pass(3000)),
             Release,
             Commits(2),
             Equal,
@@ -218,9 +218,9 @@ pub const LOADED_ALONE: Script = {
             Commits(30),
             Commits(10),
             Commits(4),
-            CutOff(Who::Master),
+            CutOff(ScriptTargetNode::Master),
             Drop,
-            Fork(Act::NewMaster),
+            Fork(ScenarioSpecificStep::NewMaster),
             Back,
             Equal,
             Commits(20),
@@ -232,7 +232,7 @@ pub const LOADED_ALONE: Script = {
 
 /// State of these scripts: copies of messages, and the client that is watched.
 #[derive(Default)]
-pub(in crate::world) struct Forks {
+pub(in crate::world) struct ForkScriptState {
     /// Messages to this node are not held back, until it cuts its file back.
     pub(super) spared: Option<usize>,
     /// Only messages to this node are held back.
@@ -245,28 +245,28 @@ pub(in crate::world) struct Forks {
     was_away: Option<usize>,
 }
 
-impl Forks {
+impl ForkScriptState {
     pub(super) fn holds_to(&self, node: usize) -> bool {
         self.spared != Some(node) && self.only.is_none_or(|only| only == node)
     }
 }
 
 impl World {
-    pub(super) fn fork_step(&mut self, act: Act) {
+    pub(super) fn fork_step(&mut self, act: ScenarioSpecificStep) {
         match act {
-            Act::CommitOnLast => {
+            ScenarioSpecificStep::CommitOnLast => {
                 let client = self.last_slave();
                 self.script().forks.client = Some(client);
                 self.commit_alone(client);
             }
-            Act::OnMaster(count) => {
-                let client = self.who(Who::Master);
+            ScenarioSpecificStep::OnMaster(count) => {
+                let client = self.who(ScriptTargetNode::Master);
                 self.clients[client].quiet = false;
                 (0..count).for_each(|_| self.clients[client].change());
                 self.turn(client, 1000);
                 self.wait(|world| world.clients[client].plans_are_done());
             }
-            Act::AsksAway => {
+            ScenarioSpecificStep::AsksAway => {
                 let Some(client) = self.script().away else { return };
                 self.clients[client].change();
                 self.turn(client, 1000);
@@ -275,46 +275,48 @@ impl World {
                     self.count(ASKS_ON_A_FORK);
                 }
             }
-            Act::NewMaster => {
+            ScenarioSpecificStep::NewMaster => {
                 let (away, top) = (self.script().away, self.ledger.committed_top);
                 self.wait(|world| {
                     world.ledger.master() != away && world.ledger.committed_top > top
                 });
             }
-            Act::PromoteBack => self.promote_back(),
-            Act::Copy(what) => self.script().forks.copies_of = Some(what),
-            Act::Again => {
+            ScenarioSpecificStep::PromoteBack => self.promote_back(),
+            ScenarioSpecificStep::Copy(what) => self.script().forks.copies_of = Some(what),
+            ScenarioSpecificStep::Again => {
                 let copies = std::mem::take(&mut self.script().forks.copies);
                 if !copies.is_empty() {
                     self.count(CUT_AGAIN);
                 }
                 copies.into_iter().for_each(|flight| self.fly(flight));
             }
-            Act::AgainAtCut(what) => {
+            ScenarioSpecificStep::AgainAtCut(what) => {
                 let forks = &mut self.script().forks;
                 (forks.copies_of, forks.at_cut) = (Some(what), true);
             }
-            Act::Pass(ms) => self.wait_for(ms * 1000, |_| false),
-            Act::Five | Act::OneNever | Act::MembersChange => {}
-            Act::StopMaster => self.stop_the_only_master(),
-            Act::ResetRaftLog => self.reset_raft_log(),
-            Act::LateAck => self.ack_comes_late(),
-            Act::RestartAway => self.restart_away(),
-            Act::Exchange => self.exchange_masters(),
-            Act::CommitBehindOthers => self.commit_behind_others(),
-            Act::FarCommit => self.commit_position_is_forged(),
-            Act::MasterElsewhere => self.move_master_from_holder(),
-            Act::LinkUnloaded => self.link_unloaded(),
-            Act::DamageBase => self.damage_a_base(),
-            Act::StartWithoutLog => self.start_without_log(),
-            Act::LoseSecondCopy => self.lose_second_copy(),
-            Act::LoseRaftLog => self.lose_log_without_leader(),
-            Act::FailDuringRecord => self.fail_during_record(),
-            Act::LinkInFlight => self.link_in_flight(),
-            Act::CommitUnderAll => self.commit_under_all(),
-            Act::PileUpQuestions => self.pile_up_questions(),
-            Act::PackWithoutSpace => self.ask_for_pack_without_space(),
-            Act::ShrinkToOne => self.shrink_to_one(),
+            ScenarioSpecificStep::Pass(ms) => self.wait_for(ms * 1000, |_| false),
+            ScenarioSpecificStep::Five
+            | ScenarioSpecificStep::OneNever
+            | ScenarioSpecificStep::MembersChange => {}
+            ScenarioSpecificStep::StopMaster => self.stop_the_only_master(),
+            ScenarioSpecificStep::ResetRaftLog => self.reset_raft_log(),
+            ScenarioSpecificStep::LateAck => self.ack_comes_late(),
+            ScenarioSpecificStep::RestartAway => self.restart_away(),
+            ScenarioSpecificStep::Exchange => self.exchange_masters(),
+            ScenarioSpecificStep::CommitBehindOthers => self.commit_behind_others(),
+            ScenarioSpecificStep::FarCommit => self.commit_position_is_forged(),
+            ScenarioSpecificStep::MasterElsewhere => self.move_master_from_holder(),
+            ScenarioSpecificStep::LinkUnloaded => self.link_unloaded(),
+            ScenarioSpecificStep::DamageBase => self.damage_a_base(),
+            ScenarioSpecificStep::StartWithoutLog => self.start_without_log(),
+            ScenarioSpecificStep::LoseSecondCopy => self.lose_second_copy(),
+            ScenarioSpecificStep::LoseRaftLog => self.lose_log_without_leader(),
+            ScenarioSpecificStep::FailDuringRecord => self.fail_during_record(),
+            ScenarioSpecificStep::LinkInFlight => self.link_in_flight(),
+            ScenarioSpecificStep::CommitUnderAll => self.commit_under_all(),
+            ScenarioSpecificStep::PileUpQuestions => self.pile_up_questions(),
+            ScenarioSpecificStep::PackWithoutSpace => self.ask_for_pack_without_space(),
+            ScenarioSpecificStep::ShrinkToOne => self.shrink_to_one(),
         }
     }
 
@@ -328,7 +330,7 @@ impl World {
     fn promote_back(&mut self) {
         let Some(to) = self.script().forks.was_away else { return };
         // The present master knows the epoch, so its request is not refused.
-        let by = self.who(Who::Master);
+        let by = self.who(ScriptTargetNode::Master);
         let node = format!("n{}", to + 1);
         self.ask(by, Verb::Promote(Promote { node, ..Promote::default() }));
         self.wait(|world| world.ledger.master() == Some(to));

@@ -13,7 +13,7 @@ use packmaster_proto::control::command::Kind as Command;
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication::client_request::Ask;
 
-use super::{Script, Step, Who};
+use super::{Script, ScriptTargetNode, Step};
 use crate::world::World;
 use crate::world::events::MessageInFlight;
 
@@ -64,7 +64,7 @@ pub const LOST_ELSEWHERE: Script = {
             Equal,
             Hold(MessageKind::Appends),
             CommitOnSlave,
-            Down(Who::Master),
+            Down(ScriptTargetNode::Master),
             Drop,
             Commits(2),
             Back,
@@ -136,7 +136,7 @@ impl World {
     /// Keeps the message if the script holds back this kind, and returns it otherwise.
     pub(in crate::world) fn hold(&mut self, flight: MessageInFlight) -> Option<MessageInFlight> {
         self.keep_copy(&flight);
-        let holds = |run: &&mut super::Run| {
+        let holds = |run: &&mut super::ScriptRunState| {
             let held = run.holding.what.is_some_and(|what| what.is_it(&flight.message));
             held && run.forks.holds_to(flight.to)
         };
@@ -179,7 +179,7 @@ impl World {
 
     /// A client of a slave commits. Waits until the master's disk has the commit.
     pub(super) fn commit_on_slave(&mut self) {
-        let client = self.who(Who::Slave);
+        let client = self.who(ScriptTargetNode::Slave);
         self.commit_alone(client);
     }
 
@@ -204,7 +204,7 @@ impl World {
         if !master.is_some_and(|master| self.ledger.says(master).leads) {
             return;
         }
-        let to = self.who(Who::Slave);
+        let to = self.who(ScriptTargetNode::Slave);
         let node = format!("n{}", to + 1);
         self.ask(to, Verb::Promote(Promote { node, ..Promote::default() }));
         self.wait(|world| world.ledger.says(to).is_master && !world.ledger.says(to).leads);

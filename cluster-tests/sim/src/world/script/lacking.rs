@@ -8,14 +8,14 @@
 use packmaster_proto::admin::SetPause;
 use packmaster_proto::admin::admin_request::Verb;
 
-use super::forks::Act;
-use super::{FOR_NOW_US, Script, Step, Who};
+use super::forks::ScenarioSpecificStep;
+use super::{FOR_NOW_US, Script, ScriptTargetNode, Step};
 use crate::disk::LostFile;
 use crate::faults::Fault;
 use crate::world::World;
 
 const DOWN_US: u64 = 100_000;
-/// Factor by which a disk is slowed down, so that a record takes longer than `ANSWERED_US`.
+/// Factor by which a disk is slowed down, so that writing a Raft log record takes longer than `ANSWERED_US`.
 const SLOW: u64 = 400;
 /// Time in which the leader gets an answer that does not wait for a disk, in microseconds.
 const ANSWERED_US: u64 = 15_000;
@@ -26,12 +26,12 @@ pub const ELECTED_BEHIND: Script = {
     Script {
         name: "the elected node lacks commits",
         steps: &[
-            Fork(Act::OneNever),
+            Fork(ScenarioSpecificStep::OneNever),
             Commits(6),
-            Down(Who::Slave),
+            Down(ScriptTargetNode::Slave),
             Commits(4),
-            Fork(Act::Exchange),
-            Fork(Act::NewMaster),
+            Fork(ScenarioSpecificStep::Exchange),
+            Fork(ScenarioSpecificStep::NewMaster),
             Back,
             Commits(2),
             Equal,
@@ -47,11 +47,11 @@ pub const FILE_IS_LOST: Script = {
         name: "the second copy of the last commits is lost while the master is down",
         steps: &[
             Commits(6),
-            Down(Who::Slave),
+            Down(ScriptTargetNode::Slave),
             Commits(4),
-            Fork(Act::LoseSecondCopy),
-            Fork(Act::Exchange),
-            Fork(Act::Pass(4000)),
+            Fork(ScenarioSpecificStep::LoseSecondCopy),
+            Fork(ScenarioSpecificStep::Exchange),
+            Fork(ScenarioSpecificStep::Pass(4000)),
             Back,
             Commits(2),
             Equal,
@@ -67,8 +67,8 @@ pub const LOG_IS_LOST: Script = {
         name: "a Raft log is lost while the leader is down",
         steps: &[
             Commits(6),
-            Fork(Act::LoseRaftLog),
-            Fork(Act::Pass(4000)),
+            Fork(ScenarioSpecificStep::LoseRaftLog),
+            Fork(ScenarioSpecificStep::Pass(4000)),
             Back,
             Commits(2),
             Equal,
@@ -82,7 +82,13 @@ pub const POWER_FAILS_IN_RAFT: Script = {
     use Step::*;
     Script {
         name: "the power fails during a record of the Raft log",
-        steps: &[Commits(6), Fork(Act::FailDuringRecord), Fork(Act::Pass(2000)), Commits(2), Equal],
+        steps: &[
+            Commits(6),
+            Fork(ScenarioSpecificStep::FailDuringRecord),
+            Fork(ScenarioSpecificStep::Pass(2000)),
+            Commits(2),
+            Equal,
+        ],
         reaches: &[],
     }
 };

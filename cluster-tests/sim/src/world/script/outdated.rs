@@ -7,7 +7,7 @@
 use packmaster_proto::admin::SetPause;
 use packmaster_proto::admin::admin_request::Verb;
 
-use super::forks::Act;
+use super::forks::ScenarioSpecificStep;
 use super::{Script, Step};
 use crate::world::World;
 
@@ -29,9 +29,9 @@ pub const OUTDATED: Script = {
             Apart,
             Commits(2),
             Equal,
-            Fork(Act::ResetRaftLog),
-            Fork(Act::OnMaster(3)),
-            Fork(Act::Pass(1000)),
+            Fork(ScenarioSpecificStep::ResetRaftLog),
+            Fork(ScenarioSpecificStep::OnMaster(3)),
+            Fork(ScenarioSpecificStep::Pass(1000)),
             Rest,
             Back,
             Commits(2),
@@ -51,10 +51,10 @@ pub const OUTDATED_RESTARTS: Script = {
             Apart,
             Commits(2),
             Equal,
-            Fork(Act::ResetRaftLog),
-            Fork(Act::RestartAway),
-            Fork(Act::OnMaster(3)),
-            Fork(Act::Pass(1000)),
+            Fork(ScenarioSpecificStep::ResetRaftLog),
+            Fork(ScenarioSpecificStep::RestartAway),
+            Fork(ScenarioSpecificStep::OnMaster(3)),
+            Fork(ScenarioSpecificStep::Pass(1000)),
             Rest,
             Back,
             Commits(2),

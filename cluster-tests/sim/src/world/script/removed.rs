@@ -9,9 +9,9 @@
 use packmaster_proto::admin::Promote;
 use packmaster_proto::admin::admin_request::Verb;
 
-use super::forks::Act;
+use super::forks::ScenarioSpecificStep;
 use super::held::HOLDER;
-use super::{MessageKind, Script, Step, Who};
+use super::{MessageKind, Script, ScriptTargetNode, Step};
 use crate::world::World;
 
 /// Counted when the commit with the link is refused.
@@ -22,7 +22,15 @@ pub const REMOVED_LINKED: Script = {
     use Step::*;
     Script {
         name: "a removed object is linked again",
-        steps: &[Commits(6), Unlink, Pack, Switched, Fork(Act::LinkUnloaded), Commits(2), Equal],
+        steps: &[
+            Commits(6),
+            Unlink,
+            Pack,
+            Switched,
+            Fork(ScenarioSpecificStep::LinkUnloaded),
+            Commits(2),
+            Equal,
+        ],
         reaches: &[LINK_REFUSED, "generation switch"],
     }
 };
@@ -38,7 +46,7 @@ pub const SEALED_LINKED: Script = {
             Hold(MessageKind::Bases),
             Pack,
             SomeHeld,
-            Fork(Act::LinkUnloaded),
+            Fork(ScenarioSpecificStep::LinkUnloaded),
             Release,
             Switched,
             Commits(2),
@@ -55,17 +63,17 @@ pub const REFUSED_AGAIN: Script = {
         name: "a commit that a pack made fail arrives again after that pack",
         steps: &[
             Commits(6),
-            Fork(Act::MasterElsewhere),
+            Fork(ScenarioSpecificStep::MasterElsewhere),
             Unlink,
             Hold(MessageKind::Bases),
             Pack,
             SomeHeld,
-            Fork(Act::Copy(MessageKind::Commits)),
-            Fork(Act::LinkUnloaded),
+            Fork(ScenarioSpecificStep::Copy(MessageKind::Commits)),
+            Fork(ScenarioSpecificStep::LinkUnloaded),
             CancelPack,
             Drop,
-            Fork(Act::Again),
-            Fork(Act::Pass(1000)),
+            Fork(ScenarioSpecificStep::Again),
+            Fork(ScenarioSpecificStep::Pass(1000)),
             Commits(2),
             Equal,
         ],
@@ -80,14 +88,14 @@ pub const ELECTION_IN_PACK: Script = {
         name: "a dead object is linked again after an election",
         steps: &[
             Commits(6),
-            Fork(Act::MasterElsewhere),
+            Fork(ScenarioSpecificStep::MasterElsewhere),
             Unlink,
             Hold(MessageKind::Bases),
             Pack,
             SomeHeld,
-            Down(Who::Master),
-            Fork(Act::NewMaster),
-            Fork(Act::LinkUnloaded),
+            Down(ScriptTargetNode::Master),
+            Fork(ScenarioSpecificStep::NewMaster),
+            Fork(ScenarioSpecificStep::LinkUnloaded),
             Release,
             Back,
             Switched,
@@ -108,11 +116,11 @@ pub const LINKED_IN_MARK: Script = {
             Unlink,
             Equal,
             Hold(MessageKind::Appends),
-            Fork(Act::LinkInFlight),
+            Fork(ScenarioSpecificStep::LinkInFlight),
             Pack,
-            Fork(Act::Pass(100)),
+            Fork(ScenarioSpecificStep::Pass(100)),
             Release,
-            Fork(Act::Pass(3000)),
+            Fork(ScenarioSpecificStep::Pass(3000)),
             Commits(2),
             Equal,
         ],

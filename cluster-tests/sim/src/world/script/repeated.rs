@@ -8,8 +8,8 @@
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{ConfigSet, Pack, PackVerb};
 
-use super::forks::Act;
-use super::{FOR_NOW_US, MessageKind, Script, Step, Who};
+use super::forks::ScenarioSpecificStep;
+use super::{FOR_NOW_US, MessageKind, Script, ScriptTargetNode, Step};
 use crate::disk::FreeSpace;
 use crate::world::World;
 
@@ -23,7 +23,7 @@ pub const ASKED_UNDER_ALL: Script = {
     use Step::*;
     Script {
         name: "a node asks for a commit that one voter lacks",
-        steps: &[Commits(6), Fork(Act::CommitUnderAll), Back, Commits(2), Equal],
+        steps: &[Commits(6), Fork(ScenarioSpecificStep::CommitUnderAll), Back, Commits(2), Equal],
         reaches: &["commit waited for all"],
     }
 };
@@ -33,7 +33,7 @@ pub const QUESTIONS_PILE_UP: Script = {
     use Step::*;
     Script {
         name: "several questions about a lost commit are answered at once",
-        steps: &[Commits(6), Fork(Act::PileUpQuestions), Commits(2), Equal],
+        steps: &[Commits(6), Fork(ScenarioSpecificStep::PileUpQuestions), Commits(2), Equal],
         reaches: &[],
     }
 };
@@ -45,10 +45,10 @@ pub const PACK_REQUEST_AGAIN: Script = {
         name: "a refused request for a pack arrives again",
         steps: &[
             Commits(6),
-            Fork(Act::Copy(MessageKind::Forwarded)),
-            Fork(Act::PackWithoutSpace),
-            Fork(Act::Again),
-            Fork(Act::Pass(2000)),
+            Fork(ScenarioSpecificStep::Copy(MessageKind::Forwarded)),
+            Fork(ScenarioSpecificStep::PackWithoutSpace),
+            Fork(ScenarioSpecificStep::Again),
+            Fork(ScenarioSpecificStep::Pass(2000)),
             Commits(2),
             Equal,
         ],
@@ -58,7 +58,8 @@ pub const PACK_REQUEST_AGAIN: Script = {
 
 impl World {
     pub(super) fn commit_under_all(&mut self) {
-        let (master, away) = (self.who(Who::Master), self.who(Who::Slave));
+        let (master, away) =
+            (self.who(ScriptTargetNode::Master), self.who(ScriptTargetNode::Slave));
         let set = ConfigSet { name: "durability".into(), value: "all".into() };
         self.ask(master, Verb::ConfigSet(set));
         self.wait(|world| world.all_since.is_some());
@@ -70,7 +71,7 @@ impl World {
     }
 
     pub(super) fn pile_up_questions(&mut self) {
-        let client = self.who(Who::Slave);
+        let client = self.who(ScriptTargetNode::Slave);
         self.hold_back(MessageKind::Commits);
         self.begin_large_commit(client);
         self.wait_for_held();

@@ -7,8 +7,8 @@
 use packmaster_proto::admin::RemoveMember;
 use packmaster_proto::admin::admin_request::Verb;
 
-use super::forks::Act;
-use super::{FOR_NOW_US, MessageKind, Script, Step, Who};
+use super::forks::ScenarioSpecificStep;
+use super::{FOR_NOW_US, MessageKind, Script, ScriptTargetNode, Step};
 use crate::client::COUNTERS;
 use crate::ledger::DiskCondition;
 use crate::world::World;
@@ -29,7 +29,7 @@ pub const BAD_BASE: Script = {
     use Step::*;
     Script {
         name: "a node starts with a damaged base",
-        steps: &[Commits(6), Fork(Act::DamageBase), Back, Commits(20), Equal],
+        steps: &[Commits(6), Fork(ScenarioSpecificStep::DamageBase), Back, Commits(20), Equal],
         reaches: &["file opened although its base is damaged"],
     }
 };
@@ -39,7 +39,14 @@ pub const LOG_IS_LATE: Script = {
     use Step::*;
     Script {
         name: "the Raft log reaches a started node late",
-        steps: &[Commits(6), Equal, Fork(Act::StartWithoutLog), Release, Commits(2), Equal],
+        steps: &[
+            Commits(6),
+            Equal,
+            Fork(ScenarioSpecificStep::StartWithoutLog),
+            Release,
+            Commits(2),
+            Equal,
+        ],
         reaches: &[WITHOUT_LOG],
     }
 };
@@ -49,14 +56,19 @@ pub const LAST_BUT_ONE_LEAVES: Script = {
     use Step::*;
     Script {
         name: "the last voter restarts just when the other one has left",
-        steps: &[Fork(Act::MembersChange), Commits(6), Equal, Fork(Act::ShrinkToOne)],
+        steps: &[
+            Fork(ScenarioSpecificStep::MembersChange),
+            Commits(6),
+            Equal,
+            Fork(ScenarioSpecificStep::ShrinkToOne),
+        ],
         reaches: &[POWER_FAILS],
     }
 };
 
 impl World {
     fn store_long_counters(&mut self) {
-        let client = self.who(Who::Master);
+        let client = self.who(ScriptTargetNode::Master);
         self.clients[client].quiet = false;
         for counter in 0..COUNTERS {
             self.clients[client].large = COUNTER_BYTES;
@@ -72,7 +84,7 @@ impl World {
         // Only checksums of full blocks are saved. So more is appended, until the base's last block is full.
         self.store_long_counters();
         self.step(Step::Equal);
-        let node = self.goes_away(Who::Slave);
+        let node = self.goes_away(ScriptTargetNode::Slave);
         self.stop(node, FOR_NOW_US);
         self.wait(|world| world.hosts[node].process.is_none());
         self.ledger.disk_damaged(node, DiskCondition::Damaged);
@@ -82,14 +94,14 @@ impl World {
     }
 
     pub(super) fn start_without_log(&mut self) {
-        let master = self.who(Who::Master);
+        let master = self.who(ScriptTargetNode::Master);
         let is_plain = |node: &usize| *node != master && !self.ledger.says(*node).leads;
         let node = (0..self.hosts.len()).find(is_plain).expect("there are three nodes");
         self.script().away = Some(node);
         self.dies(node, false, FOR_NOW_US);
         let last = self.commands.iter().map(|(_, index)| *index).max().unwrap_or(0);
         self.raft_index(last + 2);
-        self.fork_step(Act::OnMaster(2));
+        self.fork_step(ScenarioSpecificStep::OnMaster(2));
         self.hold_back(MessageKind::Raft);
         self.script().forks.only = Some(node);
         let had = self.ledger.last_seq(node);

@@ -4,7 +4,7 @@
 //! replaces the stopped one. The stopped process had reported that it cannot be master. The leader must ask the new
 //! process again.
 
-use super::forks::Act;
+use super::forks::ScenarioSpecificStep;
 use super::{MessageKind, Script, Step};
 use crate::world::{Event, World};
 
@@ -28,10 +28,10 @@ pub const STOPPED: Script = {
     Script {
         name: "a node that reported while it was being stopped is asked again",
         steps: &[
-            Fork(Act::OneNever),
+            Fork(ScenarioSpecificStep::OneNever),
             Commits(6),
             Equal,
-            Fork(Act::StopMaster),
+            Fork(ScenarioSpecificStep::StopMaster),
             Back,
             Commits(2),
             Equal,

@@ -14,7 +14,7 @@ use packmaster_core::admin::words::NodeRole;
 use packmaster_core::replica::{Origin, Provenance, Source, SourceError};
 use packmaster_server::security::Credentials;
 
-use super::{ConnectedSourceNode, FileList, origin_of, usable};
+use super::{ConnectedSourceNode, SourceNodeListing, origin_of, usable};
 use crate::tools::replicate::remote::RemoteSource;
 
 /// How long a node may take to commit what the master has acknowledged, and how often it is asked.
@@ -27,7 +27,7 @@ pub(super) type MemberConnections = BTreeMap<String, RemoteSource>;
 pub(super) fn list_confirmed(
     node: &mut ConnectedSourceNode,
     credentials: &Credentials,
-) -> Result<FileList, SourceError> {
+) -> Result<SourceNodeListing, SourceError> {
     let mut status = node.remote.status()?;
     let acknowledged = acknowledged_seq(node, &status, credentials).map_err(|why| {
         node.remote.lost(&format!(
@@ -44,10 +44,10 @@ pub(super) fn list_confirmed(
         status = node.remote.status()?;
     }
     let provenance = Provenance { confirmed: true, ..provenance(node, &status) };
-    Ok(FileList { files: node.remote.files()?, provenance })
+    Ok(SourceNodeListing { files: node.remote.files()?, provenance })
 }
 
-pub(super) fn list_stale(node: &mut ConnectedSourceNode) -> Result<FileList, SourceError> {
+pub(super) fn list_stale(node: &mut ConnectedSourceNode) -> Result<SourceNodeListing, SourceError> {
     let status = node.remote.status()?;
     let files = node.remote.files()?;
     if let Some((own, newest)) = status.own().zip(files.first())
@@ -63,7 +63,7 @@ pub(super) fn list_stale(node: &mut ConnectedSourceNode) -> Result<FileList, Sou
             quoted(&file)
         )));
     }
-    Ok(FileList { files, provenance: provenance(node, &status) })
+    Ok(SourceNodeListing { files, provenance: provenance(node, &status) })
 }
 
 /// The newest transaction that any client may know to be stored.

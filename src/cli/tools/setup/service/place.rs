@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
-use packmaster_server::enrolment::home::Home;
+use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::errln;
 use packmaster_server::security::Role;
 use packmaster_server::system::{Account, user_name};
@@ -53,10 +53,10 @@ fn packaged_drop_in(role: Role) -> Option<(String, PathBuf)> {
 /// The package's directory, if it is unused, or if `is_own` says that it belongs to the node or proxy being started.
 pub(in crate::tools::setup) fn packaged_directory(
     role: Role,
-    is_own: impl Fn(&Home) -> bool,
+    is_own: impl Fn(&EnrolmentDirectory) -> bool,
 ) -> Option<PathBuf> {
     let (_, drop_in) = packaged_drop_in(role)?;
-    let home = Home::new(&Path::new("/var/lib").join(packaged_name(role))).ok()?;
+    let home = EnrolmentDirectory::new(&Path::new("/var/lib").join(packaged_name(role))).ok()?;
     let has_data =
         home.path().join(packmaster_core::storage::task::CURRENT).symlink_metadata().is_ok();
     let is_unused = !drop_in.exists() && !home.has_note() && !has_data;
@@ -64,13 +64,13 @@ pub(in crate::tools::setup) fn packaged_directory(
 }
 
 /// The name of a unit that is not packaged, without its suffix.
-pub(super) fn usual_name(home: &Home) -> Result<String> {
+pub(super) fn usual_name(home: &EnrolmentDirectory) -> Result<String> {
     let identity = home.identity()?;
     Ok(format!("packmaster-{}-{}", identity.cluster, identity.name).replace('@', "_"))
 }
 
 /// The unit that this directory has, or else a new one.
-pub(super) fn unit(home: &Home) -> Result<SystemdUnit> {
+pub(super) fn unit(home: &EnrolmentDirectory) -> Result<SystemdUnit> {
     if let Some(unit) = SystemdUnit::of(home) {
         return Ok(unit);
     }
@@ -96,7 +96,7 @@ fn owner_of(path: &Path) -> std::io::Result<ServiceUser> {
     path.metadata().map(|file| ServiceUser { uid: file.uid(), gid: file.gid() })
 }
 
-pub(super) fn present_user(home: &Home) -> Result<ServiceUser> {
+pub(super) fn present_user(home: &EnrolmentDirectory) -> Result<ServiceUser> {
     Ok(owner_of(home.path())?)
 }
 

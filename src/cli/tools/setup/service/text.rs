@@ -15,7 +15,7 @@ use packmaster_server::config::{
 };
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::enrolment::ENVIRONMENT_FILE;
-use packmaster_server::enrolment::home::Home;
+use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::security::Role;
 use packmaster_server::system::user_name;
 
@@ -111,7 +111,7 @@ impl SystemdUnitSpec {
         Ok(plan)
     }
 
-    fn add_proxy(&mut self, home: &Home) -> Result<()> {
+    fn add_proxy(&mut self, home: &EnrolmentDirectory) -> Result<()> {
         let config = RawProxy::load(Some(&home.configuration()), &[])?.check()?;
         self.add_clients(&config.durus, &config.listeners, &config.unix);
         self.ports.extend(config.http.iter().map(|(address, _)| address.clone()));
@@ -122,7 +122,7 @@ impl SystemdUnitSpec {
         Ok(())
     }
 
-    fn add_node(&mut self, home: &Home) -> Result<()> {
+    fn add_node(&mut self, home: &EnrolmentDirectory) -> Result<()> {
         let mut config = home.read_node()?.check()?;
         self.add_clients(&config.listen.durus, &config.listeners, &config.listen.unix);
         self.ports.extend([config.listen.peer.clone(), config.listen.http.clone()]);
@@ -297,7 +297,7 @@ pub(super) fn socket_drop_in(unit: &SystemdUnit) -> Option<PathBuf> {
 }
 
 /// The directory that must be writable for `archive.url`, if any: the archive's own, or its nearest existing ancestor.
-fn archive_directory(home: &Home) -> Option<PathBuf> {
+fn archive_directory(home: &EnrolmentDirectory) -> Option<PathBuf> {
     let url = match here::running_in(home)
         .map(|node| node.client.read::<ConfigListing>(Verb::ConfigShow(ConfigShow {})))
     {

@@ -16,7 +16,7 @@ use anyhow::{Context, Result, bail};
 use packmaster_server::system::with_suffix;
 use rusqlite::{Connection, OpenFlags};
 
-use super::ImportFile;
+use super::ImportStagingFile;
 
 /// How often the file is read before it counts as too busy, and the pause in between.
 const ATTEMPTS_MAX: u32 = 50;
@@ -38,7 +38,10 @@ struct SqliteFileFingerprint {
 }
 
 /// Copies a consistent snapshot of all objects into a file, which `create` creates anew for each attempt.
-pub(super) fn read(path: &Path, create: impl Fn() -> Result<ImportFile>) -> Result<ImportFile> {
+pub(super) fn read(
+    path: &Path,
+    create: impl Fn() -> Result<ImportStagingFile>,
+) -> Result<ImportStagingFile> {
     // The journal lies beside the file itself, and not beside a link to it.
     let path = &path.canonicalize()?;
     let mut has_changed = false;
@@ -116,7 +119,7 @@ fn open(path: &Path, parameter: &str) -> Result<Connection> {
 /// Copies all objects into `to`. Returns false if it stopped early because `goes_on` returned false.
 fn read_objects(
     database: &Connection,
-    to: &mut ImportFile,
+    to: &mut ImportStagingFile,
     goes_on: impl Fn() -> Result<bool>,
 ) -> Result<bool> {
     let mut objects = database

@@ -8,11 +8,11 @@
 
 use crate::durus::CloseReason;
 use crate::mutants::{self, Mutant};
-use crate::node::handlers::clients::Clients;
+use crate::node::handlers::clients::DurusClientHandler;
 use crate::node::state::{Action, Context};
 use crate::types::Seq;
 
-impl Clients {
+impl DurusClientHandler {
     // ---- the end of a mastership ----
 
     /// Holds the clients if they were shown more than is committed, until that is committed or cut off.
@@ -73,7 +73,7 @@ impl Clients {
     }
 }
 
-impl Clients {
+impl DurusClientHandler {
     /// Lets the held clients continue if everything that they were shown is committed.
     pub fn continue_if_committed(&mut self, cx: &mut Context) {
         let shows_more = cx.file.committed() < cx.file.shelf().indexed();

@@ -12,13 +12,13 @@ use crate::durus::{CloseReason, Sessions};
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::clients::startup_queue::StartupQueue;
 use crate::node::state::{Context, Setup};
-use crate::replication::unanswered::UnansweredRequests;
-use crate::shelf::{Kind, Shelf};
+use crate::replication::unanswered::PendingMasterRequests;
+use crate::shelf::{Shelf, TransactionKind};
 use crate::types::{Generation, Seq};
 
 /// The handler for this node's Durus clients: their sessions, and the sessions' requests to the master.
 #[derive(Serialize, Deserialize)]
-pub struct Clients {
+pub struct DurusClientHandler {
     sessions: Sessions,
     /// Whether this node serves clients. It starts once everything that its file shows is known to be committed; until
     /// then clients wait in `startup_queue`.
@@ -29,26 +29,26 @@ pub struct Clients {
     /// transactions are committed or cut off.
     held: bool,
     startup_queue: StartupQueue,
-    requests: UnansweredRequests,
+    requests: PendingMasterRequests,
     counting: Option<top::ActivitySamplingRun>,
 }
 
-impl Clients {
-    pub fn new(setup: &Setup, shelf: &Shelf) -> Clients {
+impl DurusClientHandler {
+    pub fn new(setup: &Setup, shelf: &Shelf) -> DurusClientHandler {
         let (shown, generation) = (shelf.indexed(), shelf.generation());
-        Clients {
+        DurusClientHandler {
             sessions: Sessions::new(setup.limits.clone(), setup.boot, shown, generation),
             serving: false,
             has_served: false,
             held: false,
             startup_queue: StartupQueue::default(),
-            requests: UnansweredRequests::default(),
+            requests: PendingMasterRequests::default(),
             counting: None,
         }
     }
 }
 
-impl Clients {
+impl DurusClientHandler {
     /// Makes transactions up to `visible` visible, and informs the sessions. Proxies may still read as of `kept`.
     pub fn show(&mut self, visible: Seq, kept: Option<Seq>, cx: &mut Context) {
         let all = mutants::broken(Mutant::VisibleBeforeCommit);
@@ -63,7 +63,7 @@ impl Clients {
             return;
         }
         for tx in &applied {
-            if let Kind::EpochStart = tx.meta.kind {
+            if let TransactionKind::EpochStart = tx.meta.kind {
                 cx.file.note_applied_epoch(tx.meta.epoch);
                 self.on_epoch_applied();
             }

@@ -14,9 +14,9 @@ use packmaster_proto::replication as pb;
 
 use crate::durus::{self, CommitChecker, ReadError, SessionAction, UncommittedTail};
 use crate::mutants::{self, Mutant};
-use crate::node::handlers::clients::Clients;
+use crate::node::handlers::clients::DurusClientHandler;
 use crate::node::state::{
-    Action, Context, Damage, HandlerResult, Input, members, peers, stop, voter,
+    Action, Context, DamagedBlockTable, HandlerResult, Input, members, peers, stop, voter,
 };
 use crate::replication::requests::{ReplyEnvelope, RequestEnvelope, put_still_cached};
 use crate::replication::wire;
@@ -26,13 +26,13 @@ use crate::types::{ConnId, Epoch, NodeId, Now, Oid, Seq};
 /// The committed state of this node, as sessions see it.
 struct ShelfView<'a> {
     shelf: &'a Shelf,
-    damage: &'a Damage,
+    damage: &'a DamagedBlockTable,
     checker: &'a CommitChecker,
     applied: Seq,
     acknowledged: Seq,
 }
 
-impl durus::View for ShelfView<'_> {
+impl durus::CommittedStateView for ShelfView<'_> {
     fn load(&self, oid: Oid) -> Result<Option<Bytes>, ReadError> {
         let unread = |error| self.damage.unread(self.shelf.generation(), &error);
         self.shelf.load_cached(oid).map_err(unread)
@@ -82,7 +82,7 @@ fn turn_away(input: Input, cx: &mut Context) {
     }
 }
 
-impl Clients {
+impl DurusClientHandler {
     /// Calls a session function with this node's state as its view.
     fn with_view(
         &mut self,
@@ -106,7 +106,7 @@ impl Clients {
         }
     }
 
-    fn on_client_opened(&mut self, conn: ConnId, access: durus::Access, cx: &mut Context) {
+    fn on_client_opened(&mut self, conn: ConnId, access: durus::ListenerPolicy, cx: &mut Context) {
         let mut actions = Vec::new();
         if cx.control.sends_clients_away(cx.setup.id) {
             actions.push(SessionAction::Close { conn, reason: durus::CloseReason::Drained })
@@ -228,7 +228,7 @@ impl Clients {
     }
 }
 
-impl Clients {
+impl DurusClientHandler {
     // ---- from the sockets ----
 
     /// Takes any input from a client's socket. While this node does not serve, it goes to the startup queue.

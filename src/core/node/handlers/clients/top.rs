@@ -8,12 +8,12 @@ use packmaster_proto::proxy::Ping;
 use serde::{Deserialize, Serialize};
 
 use crate::admin::top::{
-    ActivityCounts, COUNT_MS_MAX, NodeTop, ROWS_MAX, TopClient, TopObject, class_of,
+    ActivityCounts, COUNT_MS_MAX, NodeActivityReport, ROWS_MAX, TopClient, TopObject, class_of,
 };
 use crate::admin::{data_reply, refusal};
 use crate::durus::activity::ActivityCounters;
 use crate::milestones::{self, Milestone};
-use crate::node::handlers::clients::Clients;
+use crate::node::handlers::clients::DurusClientHandler;
 use crate::node::state::Context;
 use crate::types::{LinkId, Now};
 
@@ -33,7 +33,7 @@ pub(super) struct ActivitySamplingRun {
     proxies: BTreeMap<LinkId, (TopClient, u64)>,
 }
 
-impl Clients {
+impl DurusClientHandler {
     /// Begins a count, or joins the one in progress.
     pub fn ask_top(&mut self, request: u64, id: u64, for_ms: u32, cx: &mut Context) {
         let counting = self.counting.get_or_insert_with(|| {
@@ -88,12 +88,12 @@ impl Clients {
             return;
         };
         let activity = self.sessions.end_count();
-        let mut top = NodeTop {
+        let mut top = NodeActivityReport {
             node: cx.control.name_of(cx.setup.id),
             seconds: cx.now.since_ms(since) as f64 / 1000.0,
             connected: self.count() as u64,
             objects: objects(&activity, cx),
-            ..NodeTop::default()
+            ..NodeActivityReport::default()
         };
         for (conn, client) in activity.clients {
             let counts = ActivityCounts {

@@ -12,7 +12,7 @@ use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
 use crate::delays::{ASK_AGAIN_MS, RetryTimer};
-use crate::durus::{Answer, RequestToMaster};
+use crate::durus::{MasterAnswer, RequestToMaster};
 use crate::mutants::{self, Mutant};
 use crate::node::state::{Context, Event, local_file, peers};
 use crate::replication::requests::{ReplyEnvelope, RequestEnvelope};
@@ -108,8 +108,8 @@ impl MasterConfirmation {
             return;
         }
         match reply.answer {
-            Answer::Synced(seq) => self.stage = ConfirmationStage::CatchingUp { len, seq },
-            Answer::RegisterFirst => cx.emit(Event::NotRegistered(self.epoch)),
+            MasterAnswer::Synced(seq) => self.stage = ConfirmationStage::CatchingUp { len, seq },
+            MasterAnswer::RegisterFirst => cx.emit(Event::NotRegistered(self.epoch)),
             _ => {}
         }
     }

@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::control::GenerationRecord;
 use crate::delays::{LIST_AGAIN_MS, LIST_PATIENCE_MS};
-use crate::node::handlers::generations::Generations;
+use crate::node::handlers::generations::GenerationHandler;
 use crate::node::handlers::generations::new_base::NewBaseStage;
 use crate::node::handlers::generations::rebase::RebaseStage;
 use crate::node::state::{Context, DiskTaskPurpose, GenerationJob, HandlerResult, bad, jobs};
@@ -32,7 +32,7 @@ use crate::policy::disk_space::FREE_BYTES_MIN;
 use crate::replication::sources::{BaseFetchSources, BlockFetchScheduler};
 use crate::replication::wire;
 use crate::storage::DiskFile;
-use crate::storage::task::{DiskTask, TaskDone};
+use crate::storage::task::{DiskTask, DiskTaskResult};
 use crate::types::{Chain, Generation, NodeId, Now};
 
 /// Prefix of the names of unfinished bases.
@@ -88,7 +88,7 @@ struct BlockDownload {
 
 /// What this process remembers of earlier base fetches.
 #[derive(Default, Serialize, Deserialize)]
-pub struct FetchHistory {
+pub struct PastBaseFetchState {
     /// The hash of the last fetched base, and its sources. Some of them are not asked for a while.
     sources: Option<(Chain, BaseFetchSources)>,
     /// The generation whose base no peer has any more.
@@ -125,7 +125,7 @@ fn remove_partials(wanted: Option<&str>, cx: &mut Context) {
     }
 }
 
-impl Generations {
+impl GenerationHandler {
     /// Begins to fetch a base, or continues an unfinished one. That may be the base of an older generation, from which
     /// the next one can then be built.
     pub fn fetch_base(&mut self, current: GenerationRecord, cx: &mut Context) {
@@ -357,7 +357,7 @@ impl Generations {
     }
 
     /// Continues the fetch after the disk has created the empty file for the base.
-    pub fn on_base_file(&mut self, id: u64, done: TaskDone, cx: &mut Context) {
+    pub fn on_base_file(&mut self, id: u64, done: DiskTaskResult, cx: &mut Context) {
         let Some(fetch) = self.base_fetch.as_mut().filter(|fetch| fetch.id == id) else {
             return;
         };
@@ -366,7 +366,7 @@ impl Generations {
             BaseFetchStage::Listing(BlockListDownload::default()),
         );
         match (stage, done) {
-            (BaseFetchStage::Creating(list), TaskDone::Created(file)) => {
+            (BaseFetchStage::Creating(list), DiskTaskResult::Created(file)) => {
                 let none = vec![false; list.blocks.count() as usize];
                 self.continue_fetch(list, file, none, cx);
                 self.poll_fetch(cx);
@@ -529,7 +529,7 @@ impl Generations {
     }
 }
 
-impl Generations {
+impl GenerationHandler {
     /// Handles a part of the block list from a peer, or its reply that it cannot send the list.
     pub fn on_block_list(
         &mut self,

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::control::Refusal;
 use crate::mutants::{self, Mutant};
-use crate::node::handlers::generations::Generations;
+use crate::node::handlers::generations::GenerationHandler;
 use crate::node::state::{
     BlockListState, Context, FETCH_BYTES_MAX, GenerationJob, HandlerResult, ServedFile,
     VisibleExtent, jobs, local_file,
@@ -71,7 +71,7 @@ fn on_listed(generation: Generation, blocks: BaseBlockHashes, cx: &mut Context) 
     cx.file.put_list(generation, base, BlockListState::Here(Arc::new(blocks)));
 }
 
-impl Generations {
+impl GenerationHandler {
     /// Answers a peer's probe: whether this node has a file, and where it differs. If the file is of an older
     /// generation, it is opened for the peer's next attempt.
     pub fn on_probe(&mut self, from: NodeId, probe: pb::Probe, cx: &mut Context) -> HandlerResult {
@@ -217,7 +217,7 @@ impl Generations {
     }
 }
 
-impl Generations {
+impl GenerationHandler {
     /// The files that tools may copy, newest generation first.
     pub fn given(&self, extent: VisibleExtent, cx: &Context) -> Result<Vec<ServedFile>, Refusal> {
         local_file::may_give(extent, cx)?;

@@ -85,14 +85,14 @@ pub fn file_of_base(names: &[String], generation: Generation, base_hash: &[u8]) 
 
 /// This node's packs and rebases, and its files of other generations.
 #[derive(Default, Serialize, Deserialize)]
-pub struct Generations {
+pub struct GenerationHandler {
     pack: PackRun,
     rebase: Option<RebaseStage>,
     tail_fetch: Option<TailFetch>,
     /// A tail fetch whose epoch has ended. Its last answer may still arrive.
-    late_fetch: Option<tail_fetch::LateProbe>,
+    late_fetch: Option<tail_fetch::AbandonedFetchRequest>,
     base_fetch: Option<BaseFetch>,
-    past_fetches: base_fetch::FetchHistory,
+    past_fetches: base_fetch::PastBaseFetchState,
     fetch_server: BaseFetchServer,
     rebase_stats: RebaseStats,
     /// How the last rebase was done, for the status.
@@ -111,7 +111,7 @@ pub struct Generations {
     dead_bytes: (Generation, u64),
 }
 
-impl Generations {
+impl GenerationHandler {
     /// Whether this node is moving to another generation, or fetching transactions that are missing from its file.
     pub fn is_moving(&self) -> bool {
         self.rebase.is_some() || self.tail_fetch.is_some()

@@ -18,7 +18,7 @@ use crate::node::handlers::generations::base_fetch::partial_name;
 use crate::node::handlers::generations::{building_name, file_name, file_of_base};
 use crate::node::state::{Context, DiskTaskPurpose, GenerationJob, JobDone, jobs, local_file};
 use crate::pack::{
-    BaseBlockHashes, Build, FinishedBase, Job, JobError, JobOutcome, RestoreBuildParams,
+    BaseBlockHashes, BuildBaseJob, FinishedBase, Job, JobError, JobOutcome, RestoreBuildParams,
 };
 use crate::shelf::{Shelf, ShelfError};
 use crate::storage::DiskError;
@@ -83,7 +83,7 @@ impl NewBaseStage {
     pub fn begin(generation: Generation, p: Seq, f: Seq, cx: &mut Context) -> NewBaseStage {
         let job = cx.jobs.next_job();
         let file = cx.file.shelf().name().to_string();
-        let build = Build::new(file, generation, p, f, building_name(job))
+        let build = BuildBaseJob::new(file, generation, p, f, building_name(job))
             .around(local_file::damage_map_at(p, cx));
         let work = Job::Build(build.with_blocks(cx.setup.block_bytes));
         jobs::start_job_as(job, GenerationJob::NewBase, work, cx);
@@ -108,7 +108,7 @@ impl NewBaseStage {
             time_us: shelf.meta_at(cut).ok()??.time_us,
         };
         let job = cx.jobs.next_job();
-        let build = Build::restore(file, generation, past, building_name(job));
+        let build = BuildBaseJob::restore(file, generation, past, building_name(job));
         jobs::start_job_as(
             job,
             GenerationJob::NewBase,

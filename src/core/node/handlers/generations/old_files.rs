@@ -7,7 +7,7 @@
 use packmaster_proto::control::{NodeReport, OldFile};
 use serde::{Deserialize, Serialize};
 
-use super::{Generations, is_left};
+use super::{GenerationHandler, is_left};
 use crate::delays::{OLD_FILES_EVERY_MS, RetryTimer};
 use crate::mutants::{self, Mutant};
 use crate::node::state::{Context, archive, local_file, peers, way_back};
@@ -122,7 +122,7 @@ fn remove_leftovers(names: &mut Vec<String>, cx: &mut Context) {
     }
 }
 
-impl Generations {
+impl GenerationHandler {
     /// Searches the directory periodically, and removes files that need not be kept. Waits while this node rebases.
     pub fn poll_generations(&mut self, cx: &mut Context) {
         self.old_files.make_space(disk_space::for_commits(cx.file.tip().offset), false, cx);

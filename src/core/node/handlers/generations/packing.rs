@@ -15,10 +15,10 @@ use packmaster_proto::control::{PackBase, PackReady, PackTurn};
 use progress::PackJobProgress;
 use serde::{Deserialize, Serialize};
 
-use crate::control::{BuiltBase, Pack, Seal};
+use crate::control::{BuiltBase, Pack, PackMarkResult};
 use crate::delays::{PROPOSE_AGAIN_MS, RetryTimer};
 use crate::mutants::{self, Mutant};
-use crate::node::handlers::generations::Generations;
+use crate::node::handlers::generations::GenerationHandler;
 use crate::node::handlers::generations::new_base::{BaseDefect, BaseStepOutcome, NewBaseStage};
 use crate::node::state::{
     Context, Event, HandlerResult, MastershipInfo, NextGenerationFile, consensus, jobs, local_file,
@@ -161,7 +161,7 @@ fn is_due(proposed: RetryTimer, cx: &Context) -> bool {
     proposed.is_due(PROPOSE_AGAIN_MS, cx.now)
 }
 
-impl Generations {
+impl GenerationHandler {
     /// Applies `step` to the pack's new base, if there is one, and acts on the result.
     pub fn advance_pack(
         &mut self,
@@ -216,7 +216,7 @@ impl Generations {
     }
 }
 
-impl Generations {
+impl GenerationHandler {
     /// Removes the next generation's file, since it is not needed any more.
     pub fn drop_next(&mut self, cx: &mut Context) {
         if let Some(next) = cx.file.take_next() {
@@ -226,7 +226,7 @@ impl Generations {
         }
     }
 
-    fn start_build(&mut self, pack: &Pack, seal: &Seal, cx: &mut Context) {
+    fn start_build(&mut self, pack: &Pack, seal: &PackMarkResult, cx: &mut Context) {
         let mine = cx.file.shelf().tip_at(seal.cut_seq).ok().flatten().map(|tip| tip.chain);
         if mine != Some(seal.cut_chain) {
             // This cannot happen below the committed position. But a wrong base must never be built.
@@ -271,14 +271,14 @@ impl Generations {
     fn check_disk_space(
         &self,
         pack: &Pack,
-        seal: &Seal,
+        seal: &PackMarkResult,
         cx: &Context,
     ) -> Result<(), SpaceShortage> {
         let needed = self.space_to_build(pack, seal, cx);
         cx.file.free_bytes().map_or(Ok(()), |free| disk_space::enough(free, needed))
     }
 
-    fn space_to_build(&self, pack: &Pack, seal: &Seal, cx: &Context) -> u64 {
+    fn space_to_build(&self, pack: &Pack, seal: &PackMarkResult, cx: &Context) -> u64 {
         match pack.base_len.max(seal.kept_bytes) {
             0 => disk_space::for_pack(cx.file.tip().offset, self.garbage_bytes(cx)),
             base => disk_space::for_base(base),
@@ -316,7 +316,7 @@ impl Generations {
     }
 }
 
-impl Generations {
+impl GenerationHandler {
     /// The replicated state has changed. Notices if a pack has begun or ended.
     pub fn on_pack_changed(&mut self, cx: &mut Context) {
         self.learn_garbage(cx);
@@ -374,7 +374,7 @@ impl Generations {
         local_file::poll_follow(cx);
     }
 
-    fn poll_build(&mut self, pack: &Pack, seal: &Seal, cx: &mut Context) {
+    fn poll_build(&mut self, pack: &Pack, seal: &PackMarkResult, cx: &mut Context) {
         if self.pack.mine.is_some() && pack.agreed() != self.pack.mine {
             self.give_up_other_base(pack, cx);
         }

@@ -16,7 +16,7 @@ use crate::delays::REBASE_AGAIN_MS;
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::generations::new_base::{BaseStepOutcome, NewBaseStage};
 use crate::node::handlers::generations::tail_fetch::TailFetchGoal;
-use crate::node::handlers::generations::{Generations, file_of_base};
+use crate::node::handlers::generations::{GenerationHandler, file_of_base};
 use crate::node::state::{
     Context, DiskTaskPurpose, Event, GenerationJob, NextGenerationFile, RebasedFile, jobs,
     local_file, members, rechain_onto,
@@ -71,7 +71,7 @@ fn likely_source(cx: &Context) -> NodeId {
         .unwrap_or(me)
 }
 
-impl Generations {
+impl GenerationHandler {
     /// What the rebase is doing, for the status; None if there is none.
     pub fn rebase_text(&self, cx: &Context) -> Option<String> {
         let progress = self.rebase_stats.progress_text(cx.now);
@@ -192,7 +192,7 @@ impl Generations {
     }
 }
 
-impl Generations {
+impl GenerationHandler {
     /// Begins or continues a rebase if this node's file is not the current one.
     pub fn poll_rebase(&mut self, cx: &mut Context) {
         if members::is_witness(cx) {
@@ -393,7 +393,7 @@ impl Generations {
     }
 }
 
-impl Generations {
+impl GenerationHandler {
     /// Continues to re-chain into a generation that was elected before this node was ready. If the current file cannot
     /// be read, re-chaining makes no progress, and a normal rebase begins instead.
     pub fn poll_late_flip(&mut self, cx: &mut Context) {

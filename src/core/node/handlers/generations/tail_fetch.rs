@@ -19,7 +19,7 @@ use crate::delays::{
     ASK_HOLDER_AGAIN_MS, ASK_OPENING_AGAIN_MS, OPENING_PATIENCE_MS, TAIL_FETCH_PATIENCE_MS,
 };
 use crate::mutants::{self, Mutant};
-use crate::node::handlers::generations::Generations;
+use crate::node::handlers::generations::GenerationHandler;
 use crate::node::state::{Context, HandlerResult, bad, local_file};
 use crate::replication::points;
 use crate::replication::transfer::TransactionKey;
@@ -88,7 +88,7 @@ pub struct TailFetch {
 
 /// A request that was still outstanding when its fetch ended. Its answer is still useful.
 #[derive(Serialize, Deserialize)]
-pub struct LateProbe {
+pub struct AbandonedFetchRequest {
     id: u64,
     source: NodeId,
     next: TransactionKey,
@@ -124,7 +124,7 @@ fn keep_fetched(next: &TransactionKey, reply: &pb::FetchReply, cx: &mut Context)
     Ok(cx.file.incoming_mut().take(next, offset.min(len), &reply.data[..data_max])?)
 }
 
-impl Generations {
+impl GenerationHandler {
     /// Begins a tail fetch, replacing any that is in progress. `source` is asked first.
     pub fn start_tail_fetch(
         &mut self,
@@ -174,7 +174,7 @@ impl Generations {
     pub fn drop_floor_fetch(&mut self) {
         let ended = self.tail_fetch.take_if(|fetch| matches!(fetch.goal, TailFetchGoal::Floor(_)));
         if let Some(TailFetch { id, source, next: Some(next), .. }) = ended {
-            self.late_fetch = Some(LateProbe { id, source, next });
+            self.late_fetch = Some(AbandonedFetchRequest { id, source, next });
         }
         if mutants::broken(Mutant::TransferForgotten) {
             self.late_fetch = None;
@@ -420,7 +420,7 @@ impl Generations {
     }
 }
 
-impl Generations {
+impl GenerationHandler {
     // ---- answers ----
 
     /// A peer has said whether it has the file, for a tail fetch or for a base fetch.

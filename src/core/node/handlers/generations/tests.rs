@@ -4,7 +4,7 @@ use super::*;
 use crate::node::handlers::generations::file_name;
 use crate::node::testing::{asked_for, elect_second, first_of_three, own_generation};
 use crate::node::{Action, Core};
-use crate::pack::{Build, Job, JobOutcome};
+use crate::pack::{BuildBaseJob, Job, JobOutcome};
 use crate::shelf::Shelf;
 use crate::shelf::testing::{commit, put};
 use crate::storage::Disk;
@@ -59,7 +59,7 @@ fn a_base_is_found_by_its_name() {
 fn in_the_second_generation(disk: &Arc<MemDisk>) -> Core {
     let mut first = Shelf::create(&**disk, FIRST).unwrap();
     let cut = commit(&mut first, &[(0, b"root", &[])]);
-    let build = Build::new(FIRST.into(), Generation(2), cut, cut, "built".into());
+    let build = BuildBaseJob::new(FIRST.into(), Generation(2), cut, cut, "built".into());
     let Ok(JobOutcome::Built(built)) = Job::Build(build).run(&**disk) else { panic!("no base") };
     let name = file_name(Generation(2), built.base_hash);
     disk.rename("built", &name).unwrap();

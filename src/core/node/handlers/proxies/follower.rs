@@ -10,8 +10,8 @@ use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
 use super::feed::{self, LastGenerationFlip, ProxyFeedSender};
-use super::proof::{ClaimedPosition, PositionVerdict};
-use crate::durus::{Answer, Limits, RequestToMaster};
+use super::proof::{PositionVerdict, ProxyClaimedPosition};
+use crate::durus::{Limits, MasterAnswer, RequestToMaster};
 use crate::node::state::{Action, Context, HandlerResult, bad, peers, voter};
 use crate::replication::requests::{self, ReplyEnvelope, RequestEnvelope};
 use crate::types::{BootId, CommitId, ConnId, LinkId, Seq};
@@ -30,7 +30,7 @@ pub struct FollowingProxy {
     /// The name in the proxy's certificate, and when the certificate expires.
     certificate: (String, u64),
     feed: ProxyFeedSender,
-    claim: Option<ClaimedPosition>,
+    claim: Option<ProxyClaimedPosition>,
     proof: PositionVerdict,
     /// The master's answer to the registration, held back until the proxy's position is verified.
     registered: Option<pb::RegisterReply>,
@@ -42,7 +42,7 @@ pub struct FollowingProxy {
 
 impl FollowingProxy {
     pub fn new(link: LinkId, incarnation: u64, name: String, follow: &Follow) -> FollowingProxy {
-        let claim = ClaimedPosition::of(follow);
+        let claim = ProxyClaimedPosition::of(follow);
         FollowingProxy {
             link,
             proxy: BootId(follow.proxy),
@@ -143,7 +143,7 @@ impl FollowingProxy {
         may_read && self.feed.serve(flip, reads, cx)
     }
 
-    fn verify_position(&mut self, claim: ClaimedPosition, is_known: bool, cx: &mut Context) {
+    fn verify_position(&mut self, claim: ProxyClaimedPosition, is_known: bool, cx: &mut Context) {
         self.proof = claim.verify(is_known, cx);
         match self.proof {
             PositionVerdict::Pending => return,
@@ -210,7 +210,7 @@ impl FollowingProxy {
             return bad("it sends a request under the identity of another proxy");
         }
         if let Some(why) = self.refusal(&request.ask, cx) {
-            let reply = ReplyEnvelope { epoch, boot, id, answer: Answer::Refused(why) };
+            let reply = ReplyEnvelope { epoch, boot, id, answer: MasterAnswer::Refused(why) };
             self.send(Kind::Reply(requests::put_reply(reply)), cx);
         } else if let Some((_, master)) = peers::followed_master(cx).filter(|(of, _)| *of == epoch)
         {

@@ -18,7 +18,7 @@ use crate::types::{Chain, CommitId, Generation, Seq};
 
 /// A proxy's position when it began to follow this node.
 #[derive(Clone, Copy, Serialize, Deserialize)]
-pub struct ClaimedPosition {
+pub struct ProxyClaimedPosition {
     pub(super) seq: Seq,
     pub(super) generation: Generation,
     chain: Option<Chain>,
@@ -37,10 +37,10 @@ pub enum PositionVerdict {
     Lost,
 }
 
-impl ClaimedPosition {
+impl ProxyClaimedPosition {
     /// None if the proxy has no position.
-    pub fn of(follow: &Follow) -> Option<ClaimedPosition> {
-        (follow.generation > 0).then(|| ClaimedPosition {
+    pub fn of(follow: &Follow) -> Option<ProxyClaimedPosition> {
+        (follow.generation > 0).then(|| ProxyClaimedPosition {
             seq: Seq(follow.seq),
             generation: Generation(follow.generation),
             chain: Chain::from_slice(&follow.chain),

@@ -9,7 +9,7 @@ use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
-use super::{Reconstruction, start};
+use super::{FileReconstructor, start};
 use crate::node::state::{Context, HandlerResult, bad, jobs};
 use crate::pack::{JobError, JobOutcome};
 use crate::shelf::reconstruct::{COMPARED_BYTES_MAX, ReconstructJob, ReconstructOutcome};
@@ -20,7 +20,7 @@ use crate::types::{Generation, NodeId};
 
 /// The comparisons in progress, at most one for each node.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct CompareServer {
+pub(super) struct BlockCompareServer {
     jobs: BTreeMap<NodeId, ComparisonJob>,
 }
 
@@ -32,7 +32,7 @@ struct ComparisonJob {
     id: u64,
 }
 
-impl Reconstruction {
+impl FileReconstructor {
     /// Another node asks which of this node's blocks have other checksums than its own.
     pub fn on_compare_request(
         &mut self,

@@ -13,12 +13,12 @@ use crate::delays::{EXAMINE_AGAIN_MS, EXAMINE_AGAIN_MS_MAX, REPAIR_AGAIN_MS, Ret
 use crate::node::state::{
     Context, DamageAssessment, DamageRelevance, JobDone, JobPurpose, jobs, local_file,
 };
-use crate::pack::{Job, JobError, JobOutcome, Mark};
+use crate::pack::{Job, JobError, JobOutcome, MarkJob};
 use crate::types::Seq;
 
 /// The progress of the check whether damaged blocks hold only garbage. Its result is in `Damage`.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct ExaminationProgress {
+pub(super) struct DamageExaminationProgress {
     /// The number of the running mark job, and the transaction as of which it marks.
     running: Option<(u64, Seq)>,
     /// When the last attempt was made, and how many in a row have failed.
@@ -85,7 +85,7 @@ impl BlockRepair {
     }
 }
 
-impl ExaminationProgress {
+impl DamageExaminationProgress {
     fn is_due_again(&self, settled: Seq, cx: &Context) -> bool {
         let pause_ms = (EXAMINE_AGAIN_MS << self.failures.min(16)).min(EXAMINE_AGAIN_MS_MAX);
         self.running.is_none()
@@ -96,7 +96,8 @@ impl ExaminationProgress {
 
     fn begin(&mut self, settled: Seq, cx: &mut Context) {
         let Some(damage_map) = local_file::damage_map_at(settled, cx) else { return };
-        let mark = Mark::new(cx.file.shelf().name().to_owned(), settled).around(Some(damage_map));
+        let mark =
+            MarkJob::new(cx.file.shelf().name().to_owned(), settled).around(Some(damage_map));
         self.running = Some((jobs::start_job(JobPurpose::Examine, Job::Mark(mark), cx), settled));
     }
 }

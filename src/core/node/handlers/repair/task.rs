@@ -23,7 +23,7 @@ use crate::policy::disk_space::FREE_BYTES_MIN;
 use crate::replication::wire;
 use crate::shelf::blocks_of;
 use crate::storage::block_repair::{BlockPatch, RepairOutcome};
-use crate::storage::task::{DiskTask, TaskDone};
+use crate::storage::task::{DiskTask, DiskTaskResult};
 use crate::storage::{CHECK_BLOCK, DiskFile};
 use crate::types::{Chain, Generation, NodeId, Now, Tip};
 
@@ -266,9 +266,10 @@ impl BlockRepair {
     }
 
     /// The disk has written the blocks of the repair task, or has failed to.
-    pub fn on_blocks_written(&mut self, done: u64, result: TaskDone, cx: &mut Context) {
+    pub fn on_blocks_written(&mut self, done: u64, result: DiskTaskResult, cx: &mut Context) {
         let Some(case) = &self.case else { return };
-        let (RepairStage::Writing { task, from }, TaskDone::Mended(mended)) = (&case.stage, result)
+        let (RepairStage::Writing { task, from }, DiskTaskResult::Mended(mended)) =
+            (&case.stage, result)
         else {
             return;
         };

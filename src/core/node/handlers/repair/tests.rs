@@ -10,7 +10,7 @@ use prost::Message as _;
 use super::*;
 use crate::delays::DAMAGED_TAIL_PATIENCE_MS;
 use crate::node::handlers::role::{Role, slave};
-use crate::node::state::{StandingChange, local_file, voter};
+use crate::node::state::{VotingEligibilityChange, local_file, voter};
 use crate::node::testing::{asked_for, carry_out, first_of, says};
 use crate::node::{Action, Core, Input};
 use crate::pack::blocks::BlockHasher;
@@ -50,7 +50,7 @@ impl Fixture {
         disk.set_link(CURRENT, FIRST).unwrap();
         let mut core = first_of(nodes, Arc::new(disk.clone()), at(0));
         core.cx.file.set_committed(core.cx.file.tip().seq);
-        core.cx.voter.change(StandingChange::Checked);
+        core.cx.voter.change(VotingEligibilityChange::Checked);
         core.clients.serve_at_once();
         let good = disk.bytes(FIRST);
         let mut fixture = Fixture { core, disk, good, now: at(1) };
@@ -696,7 +696,7 @@ fn a_slave_that_receives_the_same_wrong_data_twice_tells_its_master() {
     fixture.core.cx.voter.promise(Epoch(1));
     voter::on_promise_durable(Epoch(1), &mut fixture.core.cx);
     let meta = crate::shelf::TxMeta {
-        kind: crate::shelf::Kind::Commit,
+        kind: crate::shelf::TransactionKind::Commit,
         epoch: Epoch(1),
         seq: tip.seq.next(),
         time_us: u64::MAX,

@@ -3,7 +3,7 @@
 
 use packmaster_proto::control::NodeReport;
 
-use crate::durus::Answer;
+use crate::durus::MasterAnswer;
 use crate::milestones::{self, Milestone};
 use crate::mutants;
 use crate::mutants::Mutant;
@@ -40,7 +40,7 @@ impl Role {
             if let Some(master) = self.master() {
                 master.in_flight.remove(&seq);
             }
-            send_answer(asker, Answer::Committed(seq), cx);
+            send_answer(asker, MasterAnswer::Committed(seq), cx);
         }
     }
 

@@ -16,7 +16,7 @@ use packmaster_proto::proxy::{self, MasterPosition, Voter};
 use packmaster_proto::replication as pb;
 
 use crate::delays::{ASK_AGAIN_MS, RetryTimer};
-use crate::durus::Answer;
+use crate::durus::MasterAnswer;
 use crate::node::handlers::role::Role;
 use crate::node::handlers::role::serve::{RequestKey, send_answer};
 use crate::node::state::{Context, HandlerResult, voter};
@@ -132,7 +132,7 @@ impl Role {
     fn answer_synced(&mut self, waiting: Vec<RequestKey>, cx: &mut Context) {
         for asker in waiting {
             let seq = self.synced_to(&asker, cx);
-            send_answer(asker, Answer::Synced(seq), cx);
+            send_answer(asker, MasterAnswer::Synced(seq), cx);
         }
     }
 }

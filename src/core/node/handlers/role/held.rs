@@ -8,7 +8,7 @@ use std::sync::Arc;
 use roaring::RoaringTreemap;
 
 use crate::delays::RESERVATION_MS;
-use crate::durus::{Answer, ForwardedCommit, ReservationRequest, ReservationStatus};
+use crate::durus::{ForwardedCommit, MasterAnswer, ReservationRequest, ReservationStatus};
 use crate::node::handlers::role::Role;
 use crate::node::handlers::role::serve::{RequestKey, send_answer, send_sign_of_life};
 use crate::node::state::Context;
@@ -32,7 +32,7 @@ impl Role {
             ReservationStatus::New => {}
             ReservationStatus::Waiting => send_sign_of_life(asker, cx),
             ReservationStatus::Granted => {
-                send_answer(asker, Answer::Reserved(cx.file.tip().seq), cx)
+                send_answer(asker, MasterAnswer::Reserved(cx.file.tip().seq), cx)
             }
         }
     }
@@ -86,7 +86,7 @@ impl Role {
             told.push((asker, Seq(0)));
         }
         for (asker, seq) in told {
-            send_answer(asker, Answer::Root(seq), cx);
+            send_answer(asker, MasterAnswer::Root(seq), cx);
         }
     }
 
@@ -140,7 +140,7 @@ impl Role {
             return;
         };
         if let Some(asker) = master.reservations.begin(now) {
-            send_answer(asker, Answer::Reserved(tip), cx);
+            send_answer(asker, MasterAnswer::Reserved(tip), cx);
         }
     }
 }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::delays::RetryTimer;
 use crate::durus::{
-    Answer, FileOidBounds, ForwardedCommit, OidPool, ReservationQueue, RootCreationArbiter,
+    FileOidBounds, ForwardedCommit, MasterAnswer, OidPool, ReservationQueue, RootCreationArbiter,
     SessionHost,
 };
 use crate::mutants::{self, Mutant};
@@ -28,7 +28,7 @@ use crate::replication::confirm::ReadConfirmRounds;
 use crate::replication::follower::{AppendAck, FollowerProgress};
 use crate::replication::points::newest_match;
 use crate::replication::quorum::QuorumAckTracker;
-use crate::replication::transfer::TransferCounter;
+use crate::replication::transfer::TransferredBytesCounter;
 use crate::replication::wire::{self, Position};
 use crate::shelf::{self, TxBuilder, TxMeta};
 use crate::types::{CommitId, Epoch, NodeId, Now, Oid, Seq, Tip};
@@ -58,7 +58,7 @@ pub struct Master {
     pub(super) start: Option<Seq>,
     pub(super) open: bool,
     /// How much data this node's own file has received since the election.
-    pub(super) moved: TransferCounter,
+    pub(super) moved: TransferredBytesCounter,
     pub(super) quorum: QuorumAckTracker,
     pub(super) followers: BTreeMap<NodeId, FollowerProgress>,
     pub(super) missed: missed::CatchUpPrefetcher,
@@ -70,7 +70,7 @@ pub struct Master {
     pub(super) registered: BTreeMap<SessionHost, OidHolderRegistration>,
     /// Commits that were refused or in conflict, with the answers. A repeated commit gets the same answer. It must not
     /// be checked again: if it was in conflict with a pack, that pack may have been cancelled since.
-    pub(super) refused: BTreeMap<RequestKey, Answer>,
+    pub(super) refused: BTreeMap<RequestKey, MasterAnswer>,
     pub(super) oids: OidPool,
     /// Requests that wait for the next block of oids.
     pub(super) oids_wanted: VecDeque<OidRequest>,
@@ -109,7 +109,7 @@ impl Master {
             lagging: BTreeMap::new(),
             start: None,
             open: false,
-            moved: TransferCounter::default(),
+            moved: TransferredBytesCounter::default(),
             quorum: QuorumAckTracker::new(voters.iter().copied(), Seq(u64::MAX)),
             followers: BTreeMap::new(),
             missed: missed::CatchUpPrefetcher::default(),
@@ -202,7 +202,7 @@ impl Role {
         master.lead_all(before, cx);
         slog::info!(cx.log, "elected: opening the epoch"; "epoch" => epoch.0, "seq" => start.0);
         let meta = TxMeta {
-            kind: shelf::Kind::EpochStart,
+            kind: shelf::TransactionKind::EpochStart,
             epoch,
             seq: start,
             time_us,

@@ -6,7 +6,7 @@ use packmaster_proto::control::{Barrier, FenceReport, FenceRequest};
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::Role;
 use crate::node::state::{
-    Context, DiskTaskPurpose, Event, HandlerResult, PromiseRecoveryStage, StandingChange,
+    Context, DiskTaskPurpose, Event, HandlerResult, PromiseRecoveryStage, VotingEligibilityChange,
     local_file, voter,
 };
 use crate::replication::wire::{self};
@@ -139,13 +139,13 @@ impl Role {
         let epoch = cx.control.epoch();
         if epoch == Epoch(0) {
             // There was no election yet, so nothing was ever promised or acknowledged.
-            cx.voter.change(StandingChange::PromiseReplaced);
+            cx.voter.change(VotingEligibilityChange::PromiseReplaced);
             cx.disk(DiskTaskPurpose::Housekeeping, DiskTask::Promise { epoch });
             cx.emit(Event::TakesPart);
             return;
         }
         let me = cx.setup.id;
-        cx.voter.change(StandingChange::BarrierApplied);
+        cx.voter.change(VotingEligibilityChange::BarrierApplied);
         let elected =
             cx.control.mastership().is_some_and(|mastership| mastership.voters.contains(&me));
         let counts = elected || cx.control.voters().contains(&me);

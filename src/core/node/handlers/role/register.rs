@@ -19,8 +19,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::control::PROXIES_MAX;
 use crate::durus::{
-    Answer, BLOCK_SESSION, ForwardedCommit, OidOwnership, RemovedOidsStillCached, SessionHost,
-    SessionKey,
+    BLOCK_SESSION, ForwardedCommit, MasterAnswer, OidOwnership, RemovedOidsStillCached,
+    SessionHost, SessionKey,
 };
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::Role;
@@ -269,7 +269,7 @@ impl Role {
             known.told = known.told.max(told);
         }
         self.update_usable_holes(cx);
-        send_answer(asker, Answer::Done, cx);
+        send_answer(asker, MasterAnswer::Done, cx);
     }
 
     pub(super) fn on_still_cached(
@@ -283,7 +283,7 @@ impl Role {
             known.still_cached = Some(cached);
         }
         self.update_usable_holes(cx);
-        send_answer(asker, Answer::Done, cx);
+        send_answer(asker, MasterAnswer::Done, cx);
     }
 
     /// Decides whether holes may be allocated. All nodes and proxies must have registered, so that every session is

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::delays::{ASK_AGAIN_MS, OID_BLOCK_AFTER_MS, REGISTER_MS, REGISTER_MS_MAX, RetryTimer};
 use crate::durus::{
-    Answer, BLOCK_OIDS_MAX, CommitRequest, CommitVerdict, ForwardedCommit, OidAllocationOutcome,
-    RequestToMaster, SessionHost, SessionKey,
+    BLOCK_OIDS_MAX, CommitRequest, CommitVerdict, ForwardedCommit, MasterAnswer,
+    OidAllocationOutcome, RequestToMaster, SessionHost, SessionKey,
 };
 use crate::milestones::{self, Milestone};
 use crate::mutants::{self, Mutant};
@@ -71,11 +71,11 @@ impl RequestKey {
     }
 }
 
-pub(super) fn send_answer(to: RequestKey, answer: Answer, cx: &mut Context) {
+pub(super) fn send_answer(to: RequestKey, answer: MasterAnswer, cx: &mut Context) {
     let RequestKey { node, boot, id, .. } = to;
     let epoch = cx.voter.promised();
     // After a sync or a conflict, a session may also wait for a transaction that is not committed yet.
-    let seq = if let Answer::Committed(seq) = answer { seq } else { cx.file.tip().seq };
+    let seq = if let MasterAnswer::Committed(seq) = answer { seq } else { cx.file.tip().seq };
     cx.peers.note_awaited(node, seq);
     cx.reply(node, ReplyEnvelope { epoch, boot, id, answer });
 }
@@ -84,7 +84,7 @@ pub(super) fn send_answer(to: RequestKey, answer: Answer, cx: &mut Context) {
 /// and its sessions lose their reservations. No request has the answer's number, 0, so it has no other effect.
 pub(super) fn send_sign_of_life(to: RequestKey, cx: &mut Context) {
     if matches!(to.holder(), SessionHost::Proxy(_)) {
-        send_answer(RequestKey { id: 0, ..to }, Answer::Done, cx);
+        send_answer(RequestKey { id: 0, ..to }, MasterAnswer::Done, cx);
     }
 }
 
@@ -127,7 +127,7 @@ impl Role {
         let told = acknowledged_for(&asker, cx);
         match cx.file.checker().find(commit_id) {
             Some(seq) if seq <= told || mutants::broken(Mutant::AgainIsTold) => {
-                send_answer(asker, Answer::Committed(seq), cx);
+                send_answer(asker, MasterAnswer::Committed(seq), cx);
             }
             Some(seq) => {
                 if let Some(master) = self.master() {
@@ -136,7 +136,7 @@ impl Role {
             }
             None if self.is_held(&asker) => send_sign_of_life(asker, cx),
             // The commit did not arrive, or was in conflict. The master decides when it has the whole commit again.
-            None => send_answer(asker, Answer::SendRecords { copy }, cx),
+            None => send_answer(asker, MasterAnswer::SendRecords { copy }, cx),
         }
     }
 
@@ -154,7 +154,7 @@ impl Role {
         master.in_flight.insert(seq, asker);
         master.oids.used(request.records.iter().map(|(oid, _)| *oid));
         let meta = TxMeta {
-            kind: shelf::Kind::Commit,
+            kind: shelf::TransactionKind::Commit,
             epoch: master.epoch,
             seq,
             time_us,
@@ -172,13 +172,13 @@ impl Role {
         let exists = |oid| shelf.contains(oid) || cx.file.is_revived(oid);
         let Role::Master(master) = self else { return };
         let answer = match master.oids.allocate(key, asker.id, count, &exists) {
-            OidAllocationOutcome::Granted(oids) => Answer::Oids(oids),
+            OidAllocationOutcome::Granted(oids) => MasterAnswer::Oids(oids),
             OidAllocationOutcome::NeedBlock => {
                 master.oids_wanted.push_back(wanted);
                 return;
             }
             OidAllocationOutcome::Gone => return,
-            OidAllocationOutcome::RegisterFirst => Answer::RegisterFirst,
+            OidAllocationOutcome::RegisterFirst => MasterAnswer::RegisterFirst,
         };
         send_answer(asker, answer, cx);
     }
@@ -322,15 +322,15 @@ impl Role {
                 }
                 return Ok(());
             }
-            CommitVerdict::AlreadyCommitted(seq) => Answer::Committed(seq),
-            CommitVerdict::SendTouched => Answer::SendTouched,
+            CommitVerdict::AlreadyCommitted(seq) => MasterAnswer::Committed(seq),
+            CommitVerdict::SendTouched => MasterAnswer::SendTouched,
             CommitVerdict::Conflict { why, dead, changed_by } => {
                 slog::debug!(cx.log, "conflict"; "trace" => %commit.commit_id, "node" => asker.node.0, "why" => &why);
-                Answer::Conflict { why, dead, changed_by }
+                MasterAnswer::Conflict { why, dead, changed_by }
             }
-            CommitVerdict::Refused(why) => Answer::Refused(why),
+            CommitVerdict::Refused(why) => MasterAnswer::Refused(why),
         };
-        if let (Answer::Conflict { .. } | Answer::Refused(_), Some(master)) =
+        if let (MasterAnswer::Conflict { .. } | MasterAnswer::Refused(_), Some(master)) =
             (&answer, self.master())
         {
             master.refused.insert(asker, answer.clone());
@@ -377,7 +377,7 @@ impl Role {
         }
         let asker = RequestKey { node: from, boot, incarnation, id };
         if !master.has_registered(&asker) {
-            send_answer(asker, Answer::RegisterFirst, cx);
+            send_answer(asker, MasterAnswer::RegisterFirst, cx);
             return Ok(());
         }
         match ask {
@@ -410,7 +410,7 @@ impl Role {
             RequestToMaster::ConfirmedSync => self.on_sync(asker, true, cx),
             RequestToMaster::Pack => {
                 self.propose_pack(from, cx);
-                send_answer(asker, Answer::Done, cx);
+                send_answer(asker, MasterAnswer::Done, cx);
             }
             RequestToMaster::PackSeen(told) if has_generation(&asker, told, cx) => {
                 self.on_told(asker, told, cx)
@@ -439,14 +439,14 @@ impl Role {
             }
             RequestToMaster::Release { session } => {
                 self.release(&asker, session);
-                send_answer(asker, Answer::Done, cx);
+                send_answer(asker, MasterAnswer::Done, cx);
             }
             RequestToMaster::FreeSession { session } => {
                 let session = asker.session(session);
                 master.oids.free(session);
                 master.first_root.end(session);
                 master.reservations.end(session, asker.id);
-                send_answer(asker, Answer::Done, cx);
+                send_answer(asker, MasterAnswer::Done, cx);
             }
             _ => unreachable!("only requests that concern a session come here"),
         }

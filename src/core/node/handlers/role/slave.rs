@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::Role;
 use crate::node::state::{
-    BadMessage, Context, DiskTaskPurpose, Event, HandlerResult, Piece, bad, consensus, local_file,
-    voter,
+    BadMessage, Context, DiskTaskPurpose, Event, HandlerResult, TransactionPiece, bad, consensus,
+    local_file, voter,
 };
 use crate::plausible::{SEQ_AHEAD_MAX, within};
 use crate::replication::wire;
@@ -54,7 +54,7 @@ struct ParsedAppend {
     transactions: Bytes,
     want_reply: bool,
     number: u64,
-    piece: Option<Piece>,
+    piece: Option<TransactionPiece>,
 }
 
 fn checked(append: pb::Append) -> Result<ParsedAppend, wire::WireError> {
@@ -69,7 +69,7 @@ fn checked(append: pb::Append) -> Result<ParsedAppend, wire::WireError> {
         transactions: append.transactions,
         want_reply: append.want_reply,
         number: append.number,
-        piece: append.piece.map(|piece| Piece::checked(*piece)).transpose()?,
+        piece: append.piece.map(|piece| TransactionPiece::checked(*piece)).transpose()?,
     })
 }
 
@@ -455,7 +455,7 @@ impl Role {
         &mut self,
         from: NodeId,
         append: &ParsedAppend,
-        piece: &Piece,
+        piece: &TransactionPiece,
         cx: &mut Context,
     ) -> HandlerResult {
         let tip = cx.file.tip();

@@ -4,7 +4,7 @@ use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminRequest, Outcome, Verify as VerifyVerb};
 
 use super::*;
-use crate::node::state::{RepairBlocker, StandingChange, local_file};
+use crate::node::state::{RepairBlocker, VotingEligibilityChange, local_file};
 use crate::node::testing::{carry_out, elect_second, first_of, own_generation, setup_of};
 use crate::node::{Core, Input, Setup, start};
 use crate::shelf::testing::{commit, get, put};
@@ -160,7 +160,7 @@ fn a_scrub_waits_during_a_cut_and_is_refused_on_a_quarantined_node() {
     assert!(begun(ask(&mut core, at(5))).is_none());
     core.cx.file.end_cut();
     assert!(begun(step(&mut core, at(6), Input::Tick)).is_some());
-    core.cx.voter.change(StandingChange::Contradicted("a bad disk".into()));
+    core.cx.voter.change(VotingEligibilityChange::Contradicted("a bad disk".into()));
     assert_eq!(outcome(&ask(&mut core, at(7))), Some(Outcome::Refused.into()));
 }
 

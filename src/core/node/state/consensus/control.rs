@@ -9,7 +9,7 @@ use packmaster_proto::control::{
 use prost::Message;
 
 use super::Consensus;
-use crate::control::{self, INSTALL_NEWER, Phase, Refusal, Settings, State};
+use crate::control::{self, ElectionPhase, INSTALL_NEWER, Refusal, Settings, State};
 use crate::delays::{
     CAMPAIGN_STEP_MS, COMMIT_INDEX_WAIT_MS, PROPOSE_AGAIN_MS, RetryTimer, YIELD_AGAIN_MS,
 };
@@ -18,8 +18,8 @@ use crate::failover::health::PeerLiveness;
 use crate::milestones::{self, DecisionMilestone, Milestone};
 use crate::mutants::{self, Mutant};
 use crate::node::state::{
-    Action, Context, HandlerResult, REMEDY, StandingChange, bad, consensus, local_file, peers,
-    voter,
+    Action, Context, HandlerResult, REMEDY, VotingEligibilityChange, bad, consensus, local_file,
+    peers, voter,
 };
 use crate::plausible::{ImplausibleNumber, PeerClaimKind};
 use crate::raft::{Driver, DriverError, HEARTBEAT, RaftOutput, asks_for_vote};
@@ -145,7 +145,7 @@ fn on_raft_claim(
          log ends at {}. The disk was reset or replaced. {REMEDY}",
         number.theirs, number.ours
     );
-    cx.voter.change(StandingChange::Forgot(why));
+    cx.voter.change(VotingEligibilityChange::Forgot(why));
     slog::warn!(cx.log, "this node has forgotten what it acknowledged; it is quarantined";
         "why" => cx.voter.why_quarantined());
     voter::mark_amnesiac(cx);
@@ -529,7 +529,7 @@ pub fn poll_driver(cx: &mut Context) -> RaftOutput {
     if !cx.raft.driver.has_unwritten() {
         cx.raft.all_given = cx.now;
     }
-    let elects = cx.control.phase() != Phase::None && !cx.control.is_open();
+    let elects = cx.control.phase() != ElectionPhase::None && !cx.control.is_open();
     let is_recent = cx.now.since_ms(cx.raft.all_given) < COMMIT_INDEX_WAIT_MS;
     cx.raft.driver.let_commit_wait(elects && is_recent && !cx.stopping.is_leaving());
     cx.raft.driver.poll()

@@ -3,7 +3,7 @@
 use super::LocalFile;
 use crate::mutants;
 use crate::mutants::Mutant;
-use crate::node::state::{Context, DiskTaskPurpose, Event, StandingChange, local_file};
+use crate::node::state::{Context, DiskTaskPurpose, Event, VotingEligibilityChange, local_file};
 use crate::replication::points;
 use crate::storage::task::DiskTask;
 use crate::types::{Seq, Tip};
@@ -34,7 +34,7 @@ pub fn cut_back(point: Tip, whose: &str, cx: &mut Context) {
             "asked to cut back to seq {} for {whose}, but seq {} is known to be committed",
             point.seq, cx.file.committed
         );
-        cx.voter.change(StandingChange::Contradicted(why));
+        cx.voter.change(VotingEligibilityChange::Contradicted(why));
         slog::crit!(cx.log, "committed data would be cut off: this node is quarantined, and an administrator must \
             investigate";
             "why" => cx.voter.why_quarantined());

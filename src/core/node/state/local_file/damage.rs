@@ -60,7 +60,7 @@ pub enum RepairBlocker {
 
 /// The blocks that are damaged or suspect.
 #[derive(Default, Serialize, Deserialize)]
-pub struct Damage {
+pub struct DamagedBlockTable {
     bad: BTreeMap<(Generation, u64), SuspectBlock>,
     /// Blocks that were recently found intact or were repaired: when, and how often.
     returned: BTreeMap<(Generation, u64), (Now, u32)>,
@@ -71,7 +71,7 @@ pub struct Damage {
     vouched: u64,
 }
 
-impl Damage {
+impl DamagedBlockTable {
     #[cfg(test)]
     getters!(copy found: u64, repaired: u64, vouched: u64);
 
@@ -378,7 +378,7 @@ fn why_text(why: &RepairBlocker, cx: &Context) -> String {
 }
 
 pub fn rot_report(cx: &Context) -> Option<pb::Rot> {
-    let Damage { bad, found, repaired, vouched, .. } = &cx.damage;
+    let DamagedBlockTable { bad, found, repaired, vouched, .. } = &cx.damage;
     if *found == 0 {
         return None;
     }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::delays::{LOSS_AGAIN_MS, RetryTimer};
 use crate::node::state::{Context, consensus};
-use crate::shelf::Kind;
+use crate::shelf::TransactionKind;
 use crate::storage::{Disk, DiskError};
 use crate::types::{Epoch, NodeId, Seq};
 
@@ -63,7 +63,7 @@ pub fn note_lost(point: Seq, kept: &str, cx: &mut Context) -> String {
     let first = Seq(point.0.max(tip.seq.0.saturating_sub(COUNTED_MAX)) + 1);
     for seq in (first.0..=tip.seq.0).map(Seq) {
         let Ok(Some(meta)) = cx.file.shelf.meta_at(seq) else { continue };
-        if let Kind::Commit = meta.kind {
+        if let TransactionKind::Commit = meta.kind {
             let (count, newest) = lost.entry(meta.epoch).or_default();
             *count += 1;
             *newest = seq;

@@ -83,7 +83,7 @@ struct PendingDiskTask {
 
 /// The disk tasks that have not ended, by number. A process never uses a number twice.
 #[derive(Default, Serialize, Deserialize)]
-pub struct Tasks {
+pub struct PendingDiskTasks {
     begun: u64,
     /// Unfinished tasks. The disk does them in this order.
     under_way: BTreeMap<u64, PendingDiskTask>,
@@ -98,7 +98,7 @@ pub struct Tasks {
     sampled: Now,
 }
 
-impl Tasks {
+impl PendingDiskTasks {
     pub fn has(&self, is_it: impl Fn(&DiskTaskPurpose) -> bool) -> bool {
         self.under_way.values().any(|task| is_it(&task.purpose))
     }
@@ -266,7 +266,7 @@ mod tests {
     fn a_disk_gets_the_time_that_its_bytes_need() {
         let at = |ms: u64| Now { mono_us: ms * 1000, wall_us: 0 };
         let file = MemDisk::default().create("current").unwrap();
-        let mut tasks = Tasks::default();
+        let mut tasks = PendingDiskTasks::default();
         let append = DiskTask::Append { file, offset: 0, bytes: vec![0; 4000].into() };
         let task = tasks.begin(DiskTaskPurpose::Housekeeping, &append, at(0));
         assert_eq!(tasks.late_ms(at(3000), 1000), 0);
@@ -284,7 +284,7 @@ mod tests {
         let at = |ms: u64| Now { mono_us: ms * 1000, wall_us: 0 };
         let file = MemDisk::default().create("current").unwrap();
         let append = DiskTask::Append { file, offset: 0, bytes: vec![0; 10].into() };
-        let mut tasks = Tasks::default();
+        let mut tasks = PendingDiskTasks::default();
         let slow = [0, 1000, 2000].map(|ms| {
             for task in
                 [(); 8].map(|()| tasks.begin(DiskTaskPurpose::Housekeeping, &append, at(ms)))

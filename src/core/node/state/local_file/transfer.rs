@@ -14,16 +14,16 @@ use crate::shelf::ShelfError;
 use crate::types::{Chain, Generation, Tip};
 
 /// A piece of a transaction, after the check of its format.
-pub struct Piece {
+pub struct TransactionPiece {
     end: Tip,
     pub offset: u64,
     pub data: Bytes,
 }
 
-impl Piece {
-    pub fn checked(piece: pb::Piece) -> Result<Piece, WireError> {
+impl TransactionPiece {
+    pub fn checked(piece: pb::Piece) -> Result<TransactionPiece, WireError> {
         let end = wire::tip("end of a transaction in pieces", piece.end.as_ref())?;
-        Ok(Piece { end, offset: piece.offset, data: piece.data })
+        Ok(TransactionPiece { end, offset: piece.offset, data: piece.data })
     }
 
     /// Identifies the transaction that the piece belongs to.
@@ -52,7 +52,11 @@ impl LocalFile {
     }
 
     /// Keeps a piece from a master whose epoch has ended, if it belongs to the transaction that this node is receiving.
-    pub fn take_late_piece(&mut self, key: &TransactionKey, piece: &Piece) -> HandlerResult {
+    pub fn take_late_piece(
+        &mut self,
+        key: &TransactionKey,
+        piece: &TransactionPiece,
+    ) -> HandlerResult {
         let ours = (self.shelf.generation(), self.shelf.base_hash(), self.shelf.tip());
         if ours == (key.generation, key.base_hash, key.prev) && self.incoming.is_free_for(key) {
             self.incoming.take(key, piece.offset, &piece.data)?;

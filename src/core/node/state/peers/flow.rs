@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use super::followed_master;
 use crate::delays::RetryTimer;
-use crate::failover::flow::{DataNeed, PeerObservation, StallTimeouts};
+use crate::failover::flow::{DataExpectedFromMaster, LinkCheckInput, StallTimeouts};
 use crate::mutants::{self, Mutant};
 use crate::node::state::{Context, local_file, members, voter};
-use crate::policy::links::Links;
+use crate::policy::links::MemberConnectivity;
 use crate::replication::quorum::Durability;
 use crate::types::{NodeId, Now};
 
@@ -79,15 +79,15 @@ fn observe(own: &FlowReport, limits: StallTimeouts, cx: &mut Context) {
         if beat.flow.is_none() || beat.views.iter().all(|view| view.node != cx.setup.id.0) {
             continue;
         }
-        let observed = PeerObservation { boot: beat.boot, need: need(id, beat, cx), is_in_doubt };
+        let observed = LinkCheckInput { boot: beat.boot, need: need(id, beat, cx), is_in_doubt };
         cx.peers.flow.advance(id, &observed, elapsed_ms, limits, now);
     }
 }
 
 /// The data that this node awaits from this peer. Nothing if its own disk or the master's could explain a delay.
-fn need(id: NodeId, beat: &Beat, cx: &Context) -> DataNeed {
+fn need(id: NodeId, beat: &Beat, cx: &Context) -> DataExpectedFromMaster {
     if cx.control.fencing().is_some() {
-        return DataNeed::AsBefore;
+        return DataExpectedFromMaster::AsBefore;
     }
     let tip = cx.file.tip().seq;
     let is_master =
@@ -103,9 +103,12 @@ fn need(id: NodeId, beat: &Beat, cx: &Context) -> DataNeed {
             && !is_damaged(local_file::rot_report(cx).as_ref())
     };
     if is_behind && is_ready() {
-        DataNeed::DataAfter((tip, cx.file.incoming_after_tip().map_or(0, |(_, bytes)| bytes)))
+        DataExpectedFromMaster::DataAfter((
+            tip,
+            cx.file.incoming_after_tip().map_or(0, |(_, bytes)| bytes),
+        ))
     } else {
-        DataNeed::Nothing
+        DataExpectedFromMaster::Nothing
     }
 }
 
@@ -131,7 +134,7 @@ fn send_keepalives(cx: &mut Context) {
 fn update_stalled(own: &Beat, cx: &mut Context) {
     let me = cx.setup.id;
     let beat = |id| if id == me { Some(own) } else { recent_heartbeat(id, cx) };
-    let links = Links { beat, silence_ms: cx.setup.timing.silence_ms };
+    let links = MemberConnectivity { beat, silence_ms: cx.setup.timing.silence_ms };
     let stalled = Vec::from_iter(others(cx).into_iter().filter(|id| links.is_stalled(me, *id)));
     let is_local = cx.settings.durability == Durability::Local;
     let is_cut_off = cx.control.master().is_some_and(|(master, _)| {

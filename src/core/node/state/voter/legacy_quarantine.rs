@@ -15,7 +15,9 @@
 
 use packmaster_proto::control::Beat;
 
-use crate::node::state::{Context, DiskTaskPurpose, StandingChange, members, peers, voter};
+use crate::node::state::{
+    Context, DiskTaskPurpose, VotingEligibilityChange, members, peers, voter,
+};
 use crate::replication::wire::{self, Position};
 use crate::storage::loss::LossBound;
 use crate::storage::task::{AMNESIAC, DiskTask};
@@ -47,7 +49,7 @@ pub fn end_quarantine_if_disproved(cx: &mut Context) {
          lacks"
     );
     cx.disk(DiskTaskPurpose::Housekeeping, DiskTask::Remove { names: vec![AMNESIAC.into()] });
-    voter::take_part(StandingChange::Acquitted, cx);
+    voter::take_part(VotingEligibilityChange::Acquitted, cx);
     cx.heartbeat_soon();
 }
 

@@ -133,14 +133,14 @@ impl Voter {
 pub fn on_promise_durable(epoch: Epoch, cx: &mut Context) -> Option<NodeId> {
     cx.voter.promise_durable = epoch;
     if matches!(cx.voter.lost_promise, Some(PromiseRecoveryStage::Written)) {
-        cx.voter.change(StandingChange::PromiseReplaced);
+        cx.voter.change(VotingEligibilityChange::PromiseReplaced);
         cx.emit(Event::TakesPart);
     }
     cx.voter.fence_asked_by.take_if(|(asked, _)| *asked == epoch).map(|(_, leader)| leader)
 }
 
 /// Applies a change that removes one of the reasons why this node may not vote or acknowledge.
-fn take_part(change: StandingChange, cx: &mut Context) {
+fn take_part(change: VotingEligibilityChange, cx: &mut Context) {
     cx.voter.change(change);
     cx.raft.tick_now(cx.now);
     cx.emit(Event::TakesPart);

@@ -19,7 +19,9 @@
 //! member answers vote requests. So even if all nodes are killed in between, either a majority can elect a leader, or
 //! all members still report that they are new.
 
-use crate::node::state::{Context, DiskTaskPurpose, RaftLogCondition, StandingChange, voter};
+use crate::node::state::{
+    Context, DiskTaskPurpose, RaftLogCondition, VotingEligibilityChange, voter,
+};
 use crate::storage::promise;
 use crate::storage::task::DiskTask;
 use crate::types::{Epoch, NodeId};
@@ -79,14 +81,14 @@ pub fn on_founded(cx: &mut Context) {
         );
         return;
     }
-    voter::take_part(StandingChange::Founded, cx);
+    voter::take_part(VotingEligibilityChange::Founded, cx);
     cx.heartbeat_soon();
 }
 
 /// Notes that a cluster exists already, so that a node with a new disk does not create a second one.
 pub fn on_cluster_found(name: &str, cx: &mut Context) {
     if cx.voter.raft_log == RaftLogCondition::New {
-        cx.voter.change(StandingChange::ClusterFound);
+        cx.voter.change(VotingEligibilityChange::ClusterFound);
         slog::warn!(cx.log, "this node has a new disk, and there is a cluster already: it waits to be \
             admitted"; "found" => name);
     }

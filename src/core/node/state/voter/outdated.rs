@@ -16,7 +16,7 @@ use packmaster_proto::control::{Beat, OddityKind};
 use crate::control::is_successor;
 use crate::mutants::{self, Mutant};
 use crate::node::state::{
-    Context, DiskTaskPurpose, OwnDiskTrust, StandingChange, consensus, peers, voter,
+    Context, DiskTaskPurpose, OwnDiskTrust, VotingEligibilityChange, consensus, peers, voter,
 };
 use crate::plausible::PeerClaimKind;
 use crate::policy::quorums::reports_needed;
@@ -83,7 +83,7 @@ pub fn on_successor(from: NodeId, beat: &Beat, cx: &mut Context) {
          data. To admit it to the new cluster, run: packmaster ctl member replace {me}"
     );
     slog::crit!(cx.log, "this node belongs to a cluster that was replaced"; "why" => &why);
-    cx.voter.change(StandingChange::GivenUp(why));
+    cx.voter.change(VotingEligibilityChange::GivenUp(why));
     voter::mark_amnesiac(cx);
 }
 

@@ -20,7 +20,7 @@ use super::Voter;
 use crate::delays::{PROPOSE_AGAIN_MS, RetryTimer};
 use crate::node::state::consensus::check_snapshot;
 use crate::node::state::{
-    Context, DiskTaskPurpose, HandlerResult, StandingChange, bad, consensus, peers, voter,
+    Context, DiskTaskPurpose, HandlerResult, VotingEligibilityChange, bad, consensus, peers, voter,
 };
 use crate::storage::task::{DiskTask, REJOINING};
 use crate::types::{BootId, NodeId};
@@ -101,6 +101,6 @@ pub fn on_rejoining_ended(cx: &mut Context) {
              node takes part again"
         )
     }
-    voter::take_part(StandingChange::Rejoined, cx);
+    voter::take_part(VotingEligibilityChange::Rejoined, cx);
     cx.heartbeat_soon();
 }

@@ -39,7 +39,7 @@ use serde::{Deserialize, Serialize};
 use super::Voter;
 use crate::mutants::{self, Mutant};
 use crate::node::state::{
-    Context, DiskTaskPurpose, OwnDiskTrust, REMEDY, StandingChange, consensus, voter,
+    Context, DiskTaskPurpose, OwnDiskTrust, REMEDY, VotingEligibilityChange, consensus, voter,
 };
 use crate::plausible::{EPOCH_AHEAD_MAX, PeerClaimKind, SEQ_AHEAD_MAX, within};
 use crate::replication::quorum::majority;
@@ -237,7 +237,7 @@ pub fn quarantine_amnesiac(why: &str, cx: &mut Context) {
         return;
     }
     let text = format!("this disk does not hold what this node has promised ({why}). {REMEDY}");
-    cx.voter.change(StandingChange::Forgot(text));
+    cx.voter.change(VotingEligibilityChange::Forgot(text));
     slog::warn!(cx.log, "this node has forgotten what it promised or acknowledged; it is quarantined"; "why" => why,
         "what_to_do" => REMEDY);
     mark_amnesiac(cx);
@@ -278,7 +278,7 @@ pub fn poll_rollback_check(cx: &mut Context) {
         return;
     }
     slog::debug!(cx.log, "the amnesia check has ended; this node takes part"; "heard_all" => heard_all);
-    voter::take_part(StandingChange::Checked, cx);
+    voter::take_part(VotingEligibilityChange::Checked, cx);
 }
 
 #[cfg(test)]

@@ -47,7 +47,7 @@ pub enum PromiseRecoveryStage {
 
 /// An event that changes the node's standing. Texts are for administrators. Their part before the first colon or full
 /// stop must name the cause, since it is also shown alone.
-pub enum StandingChange {
+pub enum VotingEligibilityChange {
     /// The node was asked to cut off committed data. Marker files on the disk stay.
     Contradicted(String),
     /// An accusation that this node has forgotten something was accepted.
@@ -72,11 +72,11 @@ pub enum StandingChange {
 
 impl Voter {
     /// The only place where the standing changes after the start.
-    pub fn change(&mut self, change: StandingChange) {
+    pub fn change(&mut self, change: VotingEligibilityChange) {
         let because = |cause: QuarantineCause, why| Quarantine { cause: cause.into(), why };
         let forgotten = |why| because(QuarantineCause::Forgotten, why);
         match change {
-            StandingChange::Contradicted(why) => {
+            VotingEligibilityChange::Contradicted(why) => {
                 let same_marks = match self.trust {
                     OwnDiskTrust::Sound | OwnDiskTrust::Quarantined(_) => OwnDiskTrust::Quarantined,
                     OwnDiskTrust::Suspected(_) => OwnDiskTrust::Suspected,
@@ -85,20 +85,24 @@ impl Voter {
                 };
                 self.trust = same_marks(because(QuarantineCause::Contradicted, why));
             }
-            StandingChange::Forgot(why) => self.trust = OwnDiskTrust::Amnesiac(forgotten(why)),
-            StandingChange::GivenUp(why) => self.trust = OwnDiskTrust::Superseded(forgotten(why)),
-            StandingChange::Acquitted => self.trust = OwnDiskTrust::Sound,
-            StandingChange::Checked => self.amnesia_check = None,
-            StandingChange::ClusterFound => self.raft_log = RaftLogCondition::Newcomer,
-            StandingChange::Founded => {
+            VotingEligibilityChange::Forgot(why) => {
+                self.trust = OwnDiskTrust::Amnesiac(forgotten(why))
+            }
+            VotingEligibilityChange::GivenUp(why) => {
+                self.trust = OwnDiskTrust::Superseded(forgotten(why))
+            }
+            VotingEligibilityChange::Acquitted => self.trust = OwnDiskTrust::Sound,
+            VotingEligibilityChange::Checked => self.amnesia_check = None,
+            VotingEligibilityChange::ClusterFound => self.raft_log = RaftLogCondition::Newcomer,
+            VotingEligibilityChange::Founded => {
                 self.raft_log = RaftLogCondition::Kept;
                 (self.lost_promise, self.amnesia_check) = (None, None);
             }
-            StandingChange::Rejoined => self.raft_log = RaftLogCondition::Kept,
-            StandingChange::BarrierApplied => {
+            VotingEligibilityChange::Rejoined => self.raft_log = RaftLogCondition::Kept,
+            VotingEligibilityChange::BarrierApplied => {
                 self.lost_promise = Some(PromiseRecoveryStage::Written)
             }
-            StandingChange::PromiseReplaced => self.lost_promise = None,
+            VotingEligibilityChange::PromiseReplaced => self.lost_promise = None,
         }
     }
 

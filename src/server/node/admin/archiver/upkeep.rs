@@ -8,8 +8,8 @@ use bytes::Bytes;
 use packmaster_core::replica::{ReplicaError, SourceError};
 use slog::{info, warn};
 
-use super::{ArchiverTerm, IDLE_S3_EVERY};
-use crate::archive::{self, Keys, Store, words};
+use super::{ArchiverAssignment, IDLE_S3_EVERY};
+use crate::archive::{self, ArchiveEncryptionKeys, Store, words};
 use crate::system::lock;
 
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -22,7 +22,7 @@ const PRUNE_EVERY: Duration = Duration::from_secs(3600);
 
 /// The state of the thread that lists, verifies and prunes the archive.
 struct ArchiveMaintenance<'a> {
-    term: &'a ArchiverTerm,
+    term: &'a ArchiverAssignment,
     store: Arc<dyn Store>,
     /// `InspectedListing::next_removal_us` of the last review.
     next_removal_us: Option<u64>,
@@ -39,7 +39,7 @@ struct ArchiveMaintenance<'a> {
     verification_error: Option<String>,
 }
 
-pub(super) fn run(term: &Arc<ArchiverTerm>, store: Arc<dyn Store>) {
+pub(super) fn run(term: &Arc<ArchiverAssignment>, store: Arc<dyn Store>) {
     let now = Instant::now();
     let mut upkeep = ArchiveMaintenance {
         term,
@@ -190,7 +190,7 @@ impl ArchiveMaintenance<'_> {
 /// A store that is read no faster than `scrub.rate`, and is not used after this node's term as the archiver.
 struct PacedStore {
     store: Arc<dyn Store>,
-    term: Arc<ArchiverTerm>,
+    term: Arc<ArchiverAssignment>,
     /// The earliest time for the next read.
     due: std::sync::Mutex<Instant>,
 }
@@ -236,7 +236,7 @@ impl Store for PacedStore {
         self.store.remove(folder, name)
     }
 
-    fn keys(&self) -> &Keys {
+    fn keys(&self) -> &ArchiveEncryptionKeys {
         self.store.keys()
     }
 

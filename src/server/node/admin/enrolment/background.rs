@@ -17,7 +17,7 @@ use super::console::ReadinessPrinter;
 use super::joining::JoinProgressBar;
 use super::{EnrolmentService, ask_core, moving, other_holders, others, recovery, sharing, status};
 use crate::config::{OneOrMore, host_and_port};
-use crate::enrolment::ledger::Ledger;
+use crate::enrolment::ledger::EnrolmentLedger;
 use crate::enrolment::renewal::{self, FailureChangeLogger, REFRESH_EVERY};
 use crate::enrolment::{EnrolmentError, Result};
 use crate::node::admin::admin_gateway::AdminGateway;
@@ -80,7 +80,7 @@ pub(in crate::node) async fn run_background(
         }
         console.take_if(|console| joining.is_none() && console.show(Some(&status)));
         // A decision may have changed the members, and another member may have revoked a certificate.
-        let ledger = this.blocking(|this| Ledger::read(&this.home)).await.ok();
+        let ledger = this.blocking(|this| EnrolmentLedger::read(&this.home)).await.ok();
         let seen =
             (status.decisions, ledger, others(&status).filter(|node| node.answering).count());
         let is_due = refreshed

@@ -15,7 +15,7 @@ use slog::info;
 
 use super::requests::carry_out_here;
 use super::{EnrolmentService, addresses, ask_core, moving, recovery, sharing, status};
-use crate::enrolment::ledger::Ledger;
+use crate::enrolment::ledger::EnrolmentLedger;
 use crate::enrolment::token::role_name;
 use crate::enrolment::{EnrolmentError, Result, refuse};
 use crate::node::admin::admin_gateway::AdminGateway;
@@ -35,7 +35,7 @@ pub(in crate::node) enum EnrolmentMessage {
 }
 
 /// The other side of a connection to the enrolment endpoint.
-pub(in crate::node) struct Caller<'a> {
+pub(in crate::node) struct EnrolmentCaller<'a> {
     pub certificate: Option<CertificateFields>,
     pub address: IpAddr,
     /// Makes the links try another address for a member.
@@ -46,7 +46,7 @@ pub(in crate::node) async fn answer_caller(
     this: &Arc<EnrolmentService>,
     gateway: &AdminGateway,
     call: EnrolmentMessage,
-    caller: Caller<'_>,
+    caller: EnrolmentCaller<'_>,
 ) -> Reply {
     let is_stranger = caller.certificate.is_none();
     let error = match answer(this, gateway, call, caller).await {
@@ -76,7 +76,7 @@ async fn answer(
     this: &Arc<EnrolmentService>,
     gateway: &AdminGateway,
     call: EnrolmentMessage,
-    Caller { certificate, address, look_at }: Caller<'_>,
+    EnrolmentCaller { certificate, address, look_at }: EnrolmentCaller<'_>,
 ) -> Result<Reply> {
     if let EnrolmentMessage::Request(Kind::Redeem(redeem)) = call {
         // The core is not asked before the secret has been checked.
@@ -101,7 +101,12 @@ async fn answer(
         return refuse("this request needs a certificate of this cluster");
     };
     // A revoked certificate may not be on the revocation list yet, because signing that list needs the CA key.
-    if this.blocking(|this| Ledger::read(&this.home)).await?.revoked.contains(&caller.serial) {
+    if this
+        .blocking(|this| EnrolmentLedger::read(&this.home))
+        .await?
+        .revoked
+        .contains(&caller.serial)
+    {
         return refuse("this certificate was revoked");
     }
     let (status, is_node) = (status(gateway).await?, caller.identity.role == Role::Node);

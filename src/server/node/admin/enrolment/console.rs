@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use packmaster_core::admin::model::Status;
-use packmaster_core::admin::readiness::{Unavailable, is_ready};
+use packmaster_core::admin::readiness::{ReadinessFailure, is_ready};
 use packmaster_core::admin::shell::printable;
 
 use crate::outln;
@@ -44,7 +44,7 @@ fn ready_line(status: &Status) -> Option<String> {
     let (own, cluster) = (status.own()?, &status.cluster);
     match is_ready(status) {
         Ok(_) => Some(format!("Ready: {} serves {cluster} on {}.", own.name, own.addresses.durus)),
-        Err(Unavailable::Witness) if own.has_its_role() && status.master.is_some() => {
+        Err(ReadinessFailure::Witness) if own.has_its_role() && status.master.is_some() => {
             Some(format!("Ready: {} is a witness of {cluster}.", own.name))
         }
         Err(_) => None,
@@ -57,5 +57,8 @@ fn obstacle(status: Option<&Status>) -> String {
     if !silent.is_empty() {
         return format!("there is no answer from {}", silent.join(", "));
     }
-    status.and_then(|status| is_ready(status).err()).unwrap_or(Unavailable::NoMaster).to_string()
+    status
+        .and_then(|status| is_ready(status).err())
+        .unwrap_or(ReadinessFailure::NoMaster)
+        .to_string()
 }

@@ -12,7 +12,7 @@ use slog::{Logger, warn};
 
 use crate::config::Config;
 use crate::enrolment::call::{call, call_node};
-use crate::enrolment::home::Home;
+use crate::enrolment::home::EnrolmentDirectory;
 use crate::enrolment::{EnrolmentError, Result};
 use crate::outln;
 use crate::security::entry;
@@ -23,7 +23,8 @@ const ASK_EVERY: Duration = Duration::from_millis(200);
 const QUIET: Duration = Duration::from_secs(4);
 
 pub(in crate::node) fn is_joining(config: &Config) -> bool {
-    Home::of_node(config).is_some_and(|home| home.note().is_ok_and(|note| note.is_joining))
+    EnrolmentDirectory::of_node(config)
+        .is_some_and(|home| home.note().is_ok_and(|note| note.is_joining))
 }
 
 /// Why the members have not admitted this node, once that has lasted for a while.
@@ -35,7 +36,8 @@ pub(in crate::node) fn why_not_admitted() -> Option<String> {
 
 /// Asks for admission on a separate thread, until the node is a member.
 pub(in crate::node) fn ask_for_admission(config: &Config, log: &Logger) -> std::io::Result<()> {
-    let (Some(home), log) = (Home::of_node(config).filter(|_| is_joining(config)), log.clone())
+    let (Some(home), log) =
+        (EnrolmentDirectory::of_node(config).filter(|_| is_joining(config)), log.clone())
     else {
         return Ok(());
     };
@@ -57,7 +59,7 @@ pub(in crate::node) fn ask_for_admission(config: &Config, log: &Logger) -> std::
 
 /// Asks for admission after a member has connected back to `peer`: an unreachable member would count against the
 /// majority.
-fn ask(home: &Home, peer: &str) -> Result<()> {
+fn ask(home: &EnrolmentDirectory, peer: &str) -> Result<()> {
     let (note, tls) = (home.note()?, entry::certified(&home.files().load()?));
     let mut failure = None;
     for address in note.nodes.iter().filter(|address| note.is_joining && *address != peer) {

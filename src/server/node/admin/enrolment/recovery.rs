@@ -8,7 +8,7 @@ use packmaster_proto::entry::{Recover, Reply};
 use super::{EnrolmentService, others};
 use crate::enrolment::call::call_node;
 use crate::enrolment::home::failed;
-use crate::enrolment::ledger::Ledger;
+use crate::enrolment::ledger::EnrolmentLedger;
 use crate::enrolment::{EnrolmentError, Result, refuse, renewal};
 use crate::security::entry;
 use crate::security::issuing::CertificateFields;
@@ -46,7 +46,7 @@ pub(super) fn answer(this: &EnrolmentService, certificate: &str, status: &Status
     let Ok(issued) = CertificateFields::parse(certificate) else {
         return refuse("this is no certificate");
     };
-    if Ledger::read(&this.home)?.removed.contains(&issued.serial) {
+    if EnrolmentLedger::read(&this.home)?.removed.contains(&issued.serial) {
         return Ok(Reply { is_removed: true, ..Reply::default() });
     }
     let issuer = lock(&this.issuer);

@@ -24,7 +24,7 @@ use super::{
 };
 use crate::config::host_and_port;
 use crate::enrolment::call::{call, call_node};
-use crate::enrolment::ledger::{Ledger, now_s};
+use crate::enrolment::ledger::{EnrolmentLedger, now_s};
 use crate::enrolment::{EnrolmentError, Result, address, refuse};
 use crate::node::admin::admin_gateway::AdminGateway;
 use crate::security::entry;
@@ -187,7 +187,7 @@ fn revoke(this: &EnrolmentService, name: &str, force: bool, status: &Status) -> 
         ));
     }
     sharing::share(this, status, true)?;
-    if !Ledger::change(&this.home, |ledger| Ok(ledger.revoke(name, now_s())))? {
+    if !EnrolmentLedger::change(&this.home, |ledger| Ok(ledger.revoke(name, now_s())))? {
         return refuse(format!(
             "no certificate or invitation has the name {name:?}: see `packmaster invite --list`"
         ));

@@ -13,7 +13,7 @@ use super::requests::pass_on;
 use super::{EnrolmentService, other_holders, others};
 use crate::enrolment::call::call_node;
 use crate::enrolment::issuer::{NewInvitation, free_name};
-use crate::enrolment::ledger::{InvitationRow, Ledger, hash, now_s};
+use crate::enrolment::ledger::{EnrolmentLedger, InvitationRow, hash, now_s};
 use crate::enrolment::names::has_asked_enough;
 use crate::enrolment::{Result, refuse, token};
 use crate::security::entry;
@@ -27,7 +27,7 @@ const PAUSE_MS_MAX: u64 = 200;
 pub(super) fn merge(this: &EnrolmentService, json: &[u8]) -> Result<Reply> {
     let theirs = serde_json::from_slice(json)
         .or_else(|_| refuse("the list of invitations cannot be read"))?;
-    Ledger::change(&this.home, |ledger| {
+    EnrolmentLedger::change(&this.home, |ledger| {
         ledger.merge(theirs, now_s());
         Ok(Reply { json: ledger.shared().into(), ..Reply::default() })
     })
@@ -48,7 +48,7 @@ pub(super) fn share(
     status: &Status,
     always: bool,
 ) -> Result<BTreeSet<String>> {
-    let own = Ledger::read(&this.home)?.shared();
+    let own = EnrolmentLedger::read(&this.home)?.shared();
     let is_due =
         |node: &&NodeStatus| always || lock(&this.shared).get(&node.id) != Some(&hash(&own));
     let nodes = others(status).filter(|node| node.answering && !lacks_ledger(node)).filter(is_due);
@@ -73,7 +73,7 @@ fn learn_from_old_releases(this: &EnrolmentService, status: &Status) -> Result<V
     for node in other_holders(status).filter(|node| lacks_ledger(node)) {
         let Ok(listed) = list_of(this, node) else { continue };
         let taken = listed.into_iter().filter(|row| matches!(&row.state[..], "open" | "used"));
-        Ledger::change(&this.home, |ledger| {
+        EnrolmentLedger::change(&this.home, |ledger| {
             ledger.names.extend(taken.map(|row| row.name));
             Ok(())
         })?;
@@ -98,13 +98,14 @@ pub(super) fn invite(
         let secret = hash(&token::decode(&invited.token)?.secret);
         let mut reached = share(this, status, true)?;
         reached.extend(old.iter().cloned());
-        let is_contested = Ledger::read(&this.home)?.is_contested(&secret, is_chosen_here, now_s());
+        let is_contested =
+            EnrolmentLedger::read(&this.home)?.is_contested(&secret, is_chosen_here, now_s());
         // A name that the administrator has chosen is accepted even if too few members answer: the invitation may be
         // needed to bring them back.
         if !is_contested && (!is_chosen_here || has_asked_enough(status, &reached)) {
             return Ok(invited);
         }
-        Ledger::change(&this.home, |ledger| {
+        EnrolmentLedger::change(&this.home, |ledger| {
             ledger.cancel(&secret);
             Ok(())
         })?;
@@ -120,6 +121,6 @@ pub(super) fn invite(
         std::thread::sleep(Duration::from_millis(fastrand::u64(..PAUSE_MS_MAX)));
     }
     let suffix = format!("-{}", status.answered_by);
-    let name = free_name(&Ledger::read(&this.home)?, wanted.role(), &suffix, status);
+    let name = free_name(&EnrolmentLedger::read(&this.home)?, wanted.role(), &suffix, status);
     write(&Invite { name, ..wanted.clone() })
 }

@@ -74,12 +74,12 @@ pub struct CommitRangeSummary {
     pub first: Option<TransactionRef>,
     pub last: Option<TransactionRef>,
     /// The newest commits, if a list was requested.
-    pub listed: VecDeque<Commit>,
+    pub listed: VecDeque<ListedCommit>,
 }
 
 /// One commit in a list: its seq and time, and the number and classes of its objects.
 #[derive(Serialize, Deserialize)]
-pub struct Commit {
+pub struct ListedCommit {
     pub at: TransactionRef,
     pub objects: usize,
     pub classes: BTreeSet<String>,
@@ -278,7 +278,7 @@ fn commits(files: &CommittedDataFiles, after: Moment) -> Result<CommitRangeSumma
                 let classes: BTreeSet<String> =
                     records.iter().map(|record| class(record.record(bytes))).collect();
                 let classes = classes.into_iter().take(CLASSES_MAX).collect();
-                commits.listed.push_back(Commit {
+                commits.listed.push_back(ListedCommit {
                     at,
                     objects: records.len(),
                     classes,

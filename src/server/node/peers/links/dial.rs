@@ -17,7 +17,7 @@ use super::{LinkEnd, OutboundLinkTask, overflow, refused, write_queued};
 use crate::net::connection::Connection;
 use crate::net::frame;
 use crate::net::frame::{FrameReader, HELLO_BYTES_MAX};
-use crate::net::route::{Failure, PeerConnector};
+use crate::net::route::{ConnectFailure, PeerConnector};
 use crate::node::peers::agreed;
 use crate::node::peers::hello::HelloError;
 use crate::runtime::backoff::Backoff;
@@ -57,7 +57,7 @@ impl OutboundLinkTask {
                     self.gate.connected.store(false, Ordering::Release);
                     match end {
                         LinkEnd::Finished => return,
-                        LinkEnd::Refused => Failure::Refused,
+                        LinkEnd::Refused => ConnectFailure::Refused,
                         LinkEnd::Lost(why) => {
                             self.tell("connection lost", &why);
                             self.gate.new_era();
@@ -77,7 +77,7 @@ impl OutboundLinkTask {
             if self.queued.is_closed() {
                 return;
             }
-            let turned_away = matches!(failure, Failure::TurnedAway(_));
+            let turned_away = matches!(failure, ConnectFailure::TurnedAway(_));
             // While the control lane is open, the peer is running, so messages for this lane continue to wait.
             if !(turned_away && self.lane != Lane::Control && self.control_is_open()) {
                 self.on_failure(&failure);
@@ -119,31 +119,31 @@ impl OutboundLinkTask {
         self.to_core.put(Input::PeerUp { peer: self.peer.id });
     }
 
-    fn on_failure(&mut self, failure: &Failure) {
+    fn on_failure(&mut self, failure: &ConnectFailure) {
         self.gate.shut();
         self.drop_queued();
         // If the control lane cannot reach the peer, the other lanes cannot either, but may not have noticed yet.
         for gate in &self.others {
             gate.shut();
         }
-        let refused = matches!(failure, Failure::Refused | Failure::Starting);
+        let refused = matches!(failure, ConnectFailure::Refused | ConnectFailure::Starting);
         let why = match failure {
-            Failure::Refused => "connection refused",
-            Failure::Starting => STARTING,
-            Failure::Reset(why)
-            | Failure::TurnedAway(why)
-            | Failure::Unusable(why)
-            | Failure::Other(why) => why,
+            ConnectFailure::Refused => "connection refused",
+            ConnectFailure::Starting => STARTING,
+            ConnectFailure::Reset(why)
+            | ConnectFailure::TurnedAway(why)
+            | ConnectFailure::Unusable(why)
+            | ConnectFailure::Other(why) => why,
         };
         match failure {
-            Failure::TurnedAway(_) => {
+            ConnectFailure::TurnedAway(_) => {
                 let (since, told) = self.turned_away.get_or_insert_with(|| (Instant::now(), false));
                 if since.elapsed() >= TURNED_AWAY_LOG_AFTER && !std::mem::replace(told, true) {
                     self.tell("cannot connect", why);
                     self.is_turned_away(why);
                 }
             }
-            Failure::Starting => {
+            ConnectFailure::Starting => {
                 self.turned_away = Some((Instant::now(), false));
                 self.is_turned_away(STARTING);
             }
@@ -161,12 +161,12 @@ impl OutboundLinkTask {
             self.up = false;
             let peer = self.peer.id;
             self.to_core.put(match failure {
-                Failure::Refused | Failure::Starting | Failure::Other(_) => {
+                ConnectFailure::Refused | ConnectFailure::Starting | ConnectFailure::Other(_) => {
                     Input::PeerDown { peer, refused }
                 }
-                Failure::Reset(_) | Failure::TurnedAway(_) | Failure::Unusable(_) => {
-                    Input::PeerUnusable { peer }
-                }
+                ConnectFailure::Reset(_)
+                | ConnectFailure::TurnedAway(_)
+                | ConnectFailure::Unusable(_) => Input::PeerUnusable { peer },
             });
         }
     }
@@ -199,7 +199,7 @@ impl OutboundLinkTask {
     }
 
     /// Connects, and watches for a refused port after the control connection was lost: a failover may wait for this.
-    async fn dial_watching(&self) -> Result<MaybeTlsStream, Failure> {
+    async fn dial_watching(&self) -> Result<MaybeTlsStream, ConnectFailure> {
         if self.lane == Lane::Control && self.up {
             self.routes.present().unless_refused(self.dial()).await
         } else {
@@ -207,18 +207,18 @@ impl OutboundLinkTask {
         }
     }
 
-    async fn dial(&self) -> Result<MaybeTlsStream, Failure> {
+    async fn dial(&self) -> Result<MaybeTlsStream, ConnectFailure> {
         for resets in 0..RESETS_MAX {
             match self.dial_once().await {
-                Err(Failure::Reset(_)) if resets < RESETS_AT_ONCE => {}
-                Err(Failure::Reset(_)) => sleep(RESET_PAUSE).await,
+                Err(ConnectFailure::Reset(_)) if resets < RESETS_AT_ONCE => {}
+                Err(ConnectFailure::Reset(_)) => sleep(RESET_PAUSE).await,
                 other => return other,
             }
         }
         self.dial_once().await
     }
 
-    async fn dial_once(&self) -> Result<MaybeTlsStream, Failure> {
+    async fn dial_once(&self) -> Result<MaybeTlsStream, ConnectFailure> {
         let mut hello = self.me.hello(self.lane);
         self.me.tokens.put(self.peer.id, &mut hello);
         let (socket, hello) = self.greet(self.routes.present(), &hello).await?;
@@ -227,7 +227,7 @@ impl OutboundLinkTask {
             self.to_core.put(Input::MembersTold { members, last_node });
         }
         if !hello.refused.is_empty() {
-            return Err(Failure::TurnedAway(shell::printable(&hello.refused)));
+            return Err(ConnectFailure::TurnedAway(shell::printable(&hello.refused)));
         }
         if self.lane == Lane::Control {
             let names = (&*self.me.name, &*self.peer.name);
@@ -244,7 +244,7 @@ impl OutboundLinkTask {
         &self,
         route: &PeerConnector,
         hello: &Hello,
-    ) -> Result<(MaybeTlsStream, Hello), Failure> {
+    ) -> Result<(MaybeTlsStream, Hello), ConnectFailure> {
         let stream = route.connect().await?;
         let answered = timeout(ANSWER_WITHIN, async {
             let mut socket = self.protect(stream).await?;
@@ -253,44 +253,46 @@ impl OutboundLinkTask {
             match frames.next(HELLO_BYTES_MAX).await {
                 Ok(Some(answer)) => Ok((socket, answer)),
                 Ok(None) => {
-                    Err(Failure::Reset("it closed the connection without an answer".into()))
+                    Err(ConnectFailure::Reset("it closed the connection without an answer".into()))
                 }
                 Err(frame::FrameError::Io(error)) => match explain(&error) {
-                    Some(why) => Err(Failure::TurnedAway(why)),
+                    Some(why) => Err(ConnectFailure::TurnedAway(why)),
                     None => Err(error.into()),
                 },
-                Err(error) => Err(Failure::Unusable(error.to_string())),
+                Err(error) => Err(ConnectFailure::Unusable(error.to_string())),
             }
         });
         let (socket, answer) = answered.await.map_err(|_| {
             route.is_mute();
-            Failure::Unusable("no answer to the hello".into())
+            ConnectFailure::Unusable("no answer to the hello".into())
         })??;
-        let other = |why: frame::FrameError| Failure::Unusable(why.to_string());
+        let other = |why: frame::FrameError| ConnectFailure::Unusable(why.to_string());
         let hello: Hello = frame::decode("hello", answer).map_err(other)?;
         if hello.is_starting && hello.cluster == self.me.cluster {
-            return Err(Failure::Starting);
+            return Err(ConnectFailure::Starting);
         }
         self.me.check_answer(&hello, &self.peer).map_err(|error| match error {
             HelloError::OtherOrigin | HelloError::Version(_) => {
-                Failure::TurnedAway(error.to_string())
+                ConnectFailure::TurnedAway(error.to_string())
             }
-            _ => Failure::Other(error.to_string()),
+            _ => ConnectFailure::Other(error.to_string()),
         })?;
-        if let Some(shown) = socket.identity().map_err(|why| Failure::Unusable(why.to_string()))? {
+        if let Some(shown) =
+            socket.identity().map_err(|why| ConnectFailure::Unusable(why.to_string()))?
+        {
             self.me
                 .check_certificate(&shown, &self.book.certified_name(self.peer.id, &shown.name))
-                .map_err(|why| Failure::Unusable(why.to_string()))?;
+                .map_err(|why| ConnectFailure::Unusable(why.to_string()))?;
         } else if hello.needs_tls && self.guard.uses_tls() {
             self.is_plain.store(false, Ordering::Relaxed);
-            return Err(Failure::Reset(hello.refused));
+            return Err(ConnectFailure::Reset(hello.refused));
         }
         route.is_right();
         Ok((socket, hello))
     }
 
     /// Performs the TLS handshake, if this connection uses TLS.
-    async fn protect(&self, stream: TcpStream) -> Result<MaybeTlsStream, Failure> {
+    async fn protect(&self, stream: TcpStream) -> Result<MaybeTlsStream, ConnectFailure> {
         if self.is_plain.load(Ordering::Relaxed) {
             return Ok(MaybeTlsStream::Plain(stream));
         }
@@ -302,11 +304,11 @@ impl OutboundLinkTask {
         let has_none = matches!(error, HandshakeError::Missing | HandshakeError::Io(_));
         if has_none && !self.guard.is_strict() {
             self.is_plain.store(true, Ordering::Relaxed);
-            return Err(Failure::Reset(error.to_string()));
+            return Err(ConnectFailure::Reset(error.to_string()));
         }
         match error {
             HandshakeError::Io(error) => Err(error.into()),
-            other => Err(Failure::TurnedAway(other.to_string())),
+            other => Err(ConnectFailure::TurnedAway(other.to_string())),
         }
     }
 

@@ -25,7 +25,7 @@ async fn narrow() -> (TcpStream, TcpStream) {
     (stream, listener.accept().await.unwrap().0)
 }
 
-fn link(gate: &Arc<SendGate>) -> (LinkSender, UnboundedReceiver<QueuedMessage>) {
+fn link(gate: &Arc<SharedLinkState>) -> (LinkSender, UnboundedReceiver<QueuedMessage>) {
     let (queue, queued) = unbounded_channel();
     let config = config::Limits {
         clients: durus::Limits::default(),
@@ -48,7 +48,7 @@ fn beat(failing: String) -> PeerMessage {
 async fn an_idle_link_sends_pulses_without_the_core() {
     let (stream, mut other_end) = narrow().await;
     let line = Arc::new(Connection::new(MaybeTlsStream::Plain(stream)));
-    let gate = Arc::new(SendGate::new(1 << 20));
+    let gate = Arc::new(SharedLinkState::new(1 << 20));
     gate.pulses.store(true, Ordering::Release);
     let (_link, mut queued) = link(&gate);
     let mut frames = FrameReader::new(&mut other_end);
@@ -67,7 +67,7 @@ async fn an_idle_link_sends_pulses_without_the_core() {
 async fn a_partly_sent_message_is_completed_whatever_its_era() {
     let (stream, mut other_end) = narrow().await;
     let line = Arc::new(Connection::new(MaybeTlsStream::Plain(stream)));
-    let gate = Arc::new(SendGate::new(1 << 20));
+    let gate = Arc::new(SharedLinkState::new(1 << 20));
     let (mut link, mut queued) = link(&gate);
     *lock(&gate.line) = Some(line.clone());
     link.send(beat("x".repeat(ROUND_BYTES - 1000)));
@@ -97,7 +97,7 @@ async fn a_partly_sent_message_is_completed_whatever_its_era() {
 /// The rest of a message is useless for any other connection.
 #[tokio::test]
 async fn the_rest_of_a_message_is_not_sent_on_another_connection() {
-    let gate = Arc::new(SendGate::new(1 << 20));
+    let gate = Arc::new(SharedLinkState::new(1 << 20));
     let (mut link, mut queued) = link(&gate);
     let (lost, _its_end) = narrow().await;
     *lock(&gate.line) = Some(Arc::new(Connection::new(MaybeTlsStream::Plain(lost))));

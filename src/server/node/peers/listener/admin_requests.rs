@@ -8,7 +8,7 @@ use slog::info;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 
-use super::{PeerPort, ProtocolError};
+use super::{PeerPortContext, ProtocolError};
 use crate::net::frame::{self, ADMIN_BYTES_MAX, FrameError, FrameReader};
 use crate::node::clients::durus_listener::serve_administrator;
 use crate::security::Principal;
@@ -17,7 +17,7 @@ const TOOL_IDLE: Duration = Duration::from_secs(120);
 
 /// Answers one request at a time. A tool must wait for each answer before it sends its next request.
 pub(in crate::node) async fn answer_admin(
-    port: &PeerPort,
+    port: &PeerPortContext,
     mut frames: FrameReader<impl AsyncRead + AsyncWrite + Unpin>,
     shown: Principal,
 ) -> Result<(), ProtocolError> {

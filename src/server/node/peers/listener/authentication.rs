@@ -8,7 +8,7 @@ use packmaster_core::node::io::Input;
 use packmaster_core::types::NodeId;
 use packmaster_proto::control::{Hello, OddityKind};
 
-use super::PeerPort;
+use super::PeerPortContext;
 use crate::config::host_and_port;
 use crate::node::peers::host_socket::identify_on_loopback;
 use crate::node::peers::relay;
@@ -41,7 +41,7 @@ pub(in crate::node) fn identify(
 /// The user of a member's host who is behind a connection, on a node created by `serve` or `join`. The error has the
 /// same form as that of `identify`.
 pub(super) async fn host_user(
-    port: &PeerPort,
+    port: &PeerPortContext,
     hello: &Hello,
     shown: Option<&Identity>,
     ends: (SocketAddr, SocketAddr),
@@ -59,7 +59,7 @@ pub(super) async fn host_user(
 /// The reason to refuse a connection in a member's name. None if its tokens show that it comes from the process at the
 /// member's address, or if the address book has no such member.
 pub(super) fn turned_away(
-    port: &PeerPort,
+    port: &PeerPortContext,
     (node, disk): (NodeId, [u8; 16]),
     hello: &Hello,
     from: SocketAddr,

@@ -11,18 +11,18 @@ use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::control::{Keepalive, Lane, PeerMessage};
 use tokio::sync::oneshot;
 
-use super::{PeerPort, ProtocolError};
+use super::{PeerPortContext, ProtocolError};
 use crate::net::frame;
 use crate::net::frame::{FrameError, FrameParseOutcome, FrameReader};
 use crate::runtime::reactor;
-use crate::runtime::reactor::{ReadStatus, Source};
+use crate::runtime::reactor::{ReadStatus, SocketInputSource};
 use crate::security::{MaybeTlsStream, TlsRecordCodec};
 
 /// How often a partial message is reported. Well below the time after which the core suspects a link.
 const PARTIAL_EVERY: Duration = Duration::from_millis(300);
 
 pub(super) async fn take_messages(
-    port: &PeerPort,
+    port: &PeerPortContext,
     frames: FrameReader<MaybeTlsStream>,
     from: MessageSource,
 ) -> Result<(), ProtocolError> {
@@ -126,7 +126,7 @@ impl ReadHalf {
     }
 }
 
-impl Source for ReadHalf {
+impl SocketInputSource for ReadHalf {
     fn fd(&self) -> BorrowedFd<'_> {
         self.stream.as_fd()
     }

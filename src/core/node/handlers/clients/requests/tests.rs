@@ -1,9 +1,9 @@
 use std::sync::Arc;
 
 use super::*;
-use crate::durus::{Answer, RequestToMaster};
+use crate::durus::{MasterAnswer, RequestToMaster};
 use crate::node::Core;
-use crate::node::state::{StandingChange, local_file};
+use crate::node::state::{VotingEligibilityChange, local_file};
 use crate::node::testing::{
     asked_for, elect_second, first_of_three, make_open_master, open_master, own_generation, says,
 };
@@ -102,7 +102,7 @@ fn tells(node: &mut Core, ms: u64, master: &mut Core, due: Vec<Action>) -> Vec<A
 fn oids_from_an_older_master_are_refused_after_registering_with_a_newer_one() {
     let now = Now { mono_us: 1, wall_us: 1 };
     let mut core = first_of_three(Arc::new(MemDisk::default()), now);
-    let Clients { requests, sessions, .. } = &mut core.clients;
+    let DurusClientHandler { requests, sessions, .. } = &mut core.clients;
     requests.add(61, RequestToMaster::NewOids { session: durus::BLOCK_SESSION, count: 16 });
     requests.take_due(Epoch(4), true, 0, sessions, now);
     requests.registers(Epoch(5), sessions, now);
@@ -111,7 +111,7 @@ fn oids_from_an_older_master_are_refused_after_registering_with_a_newer_one() {
         epoch: Epoch(epoch),
         boot,
         id: 61,
-        answer: Answer::Oids(vec![Oid(16360)]),
+        answer: MasterAnswer::Oids(vec![Oid(16360)]),
     };
     core.clients.on_client_reply(NodeId(2), grant(4), &mut core.cx);
     assert!(!core.clients.requests.is_empty(), "the new master is asked");
@@ -176,7 +176,7 @@ fn only_one_request_for_a_pack_is_open_at_a_time() {
         assert_eq!(asked(&core), [first]);
     }
     let boot = core.cx.setup.boot;
-    let reply = ReplyEnvelope { epoch: Epoch(5), boot, id: first, answer: Answer::Done };
+    let reply = ReplyEnvelope { epoch: Epoch(5), boot, id: first, answer: MasterAnswer::Done };
     core.clients.on_client_reply(NodeId(2), reply, &mut core.cx);
     assert!(asked(&core).is_empty());
     client_says(&mut core, CLIENT, b"P");
@@ -238,9 +238,9 @@ fn a_large_commit_is_sent_again_only_if_its_last_copy_is_missing() {
     let (id, _) = node.clients.requests.iter().find(|(_, ask)| is_commit(ask)).unwrap();
     // Whether the whole commit is sent, after the master has said that this copy is missing.
     let mut sends = |epoch, ms, missing: Option<u32>| {
-        let Clients { requests, sessions, .. } = &mut node.clients;
+        let DurusClientHandler { requests, sessions, .. } = &mut node.clients;
         if let Some(copy) = missing {
-            let answer = Answer::SendRecords { copy };
+            let answer = MasterAnswer::SendRecords { copy };
             requests.on_answer(Epoch(epoch), id, answer, sessions, &mut Vec::new());
         }
         let due = requests.take_due(Epoch(epoch), true, 0, sessions, at(ms));
@@ -267,7 +267,7 @@ fn with_unsent_commit() -> (Core, Core) {
         asks(&mut node, ms, &mut master);
         let id =
             node.clients.requests.iter().find(|(_, ask)| **ask == RequestToMaster::Sync).unwrap().0;
-        let (boot, answer) = (node.cx.setup.boot, Answer::Synced(Seq(0)));
+        let (boot, answer) = (node.cx.setup.boot, MasterAnswer::Synced(Seq(0)));
         let reply = ReplyEnvelope { epoch: Epoch(4), boot, id, answer };
         node.clients.on_client_reply(NodeId(2), reply, &mut node.cx);
         out.append(&mut asked_for(&mut node));
@@ -286,7 +286,7 @@ fn with_unsent_commit() -> (Core, Core) {
 #[test]
 fn a_quarantined_node_rejects_new_clients() {
     let mut core = serving();
-    core.cx.voter.change(StandingChange::Contradicted("its disk was rolled back".into()));
+    core.cx.voter.change(VotingEligibilityChange::Contradicted("its disk was rolled back".into()));
     assert_eq!(closed(&opens(&mut core, ConnId(2))), [ConnId(2)]);
     assert_eq!(sent(&client_says(&mut core, ConnId(2), b"P")), b"", "it is gone");
     assert_eq!(sent(&client_says(&mut core, CLIENT, b"P")), b"O");

@@ -9,7 +9,7 @@ use crate::control::State;
 use crate::node::state::local_file;
 use crate::node::testing::first_of_three;
 use crate::node::{Action, Core, Input};
-use crate::pack::Build;
+use crate::pack::BuildBaseJob;
 use crate::pack::blocks::BlockHasher;
 use crate::shelf::Shelf;
 use crate::shelf::testing::commit;
@@ -37,7 +37,7 @@ fn base(agreed: bool) -> Base {
     let mut first = Shelf::create(&disk, FIRST).unwrap();
     commit(&mut first, &[(0, b"root", &[1, 2])]);
     let cut = commit(&mut first, &[(1, &[b'a'; 150], &[]), (2, &[b'b'; 150], &[])]);
-    let build = Build::new(FIRST.into(), Generation(2), cut, cut, "base".into());
+    let build = BuildBaseJob::new(FIRST.into(), Generation(2), cut, cut, "base".into());
     let Ok(JobOutcome::Built(built)) = Job::Build(build.with_blocks(BLOCK)).run(&disk) else {
         panic!("no base")
     };

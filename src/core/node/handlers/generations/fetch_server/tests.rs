@@ -4,7 +4,7 @@ use super::*;
 use crate::node::handlers::generations::file_name;
 use crate::node::testing::{first_of_three, says};
 use crate::node::{Action, Core};
-use crate::pack::Build;
+use crate::pack::BuildBaseJob;
 use crate::shelf::testing::{commit, get, put};
 use crate::storage::Disk;
 use crate::storage::mem::MemDisk;
@@ -16,7 +16,7 @@ const NOW: Now = Now { mono_us: 1, wall_us: 1 };
 /// Builds a base from the first file and gives it its usual name. Returns its hash.
 fn base(disk: &MemDisk, generation: u64, cut: Seq) -> Chain {
     let generation = Generation(generation);
-    let build = Build::new(FIRST.into(), generation, cut, cut, "building".into());
+    let build = BuildBaseJob::new(FIRST.into(), generation, cut, cut, "building".into());
     let Ok(JobOutcome::Built(built)) = Job::Build(build).run(disk) else { panic!("no base") };
     let name = file_name(generation, built.base_hash);
     disk.rename("building", &name).unwrap();

@@ -5,14 +5,14 @@ use packmaster_proto::control::{PackCancel, PackSeal, RestoreSeal};
 use roaring::RoaringTreemap;
 
 use super::{MarkState, is_due, restore, settled};
-use crate::control::{Pack, Seal};
+use crate::control::{Pack, PackMarkResult};
 use crate::delays::{PROPOSE_AGAIN_MS, RetryTimer};
 use crate::mutants::Mutant;
-use crate::node::handlers::generations::Generations;
+use crate::node::handlers::generations::GenerationHandler;
 use crate::node::state::{
     Context, GenerationJob, JobDone, MastershipInfo, consensus, jobs, local_file,
 };
-use crate::pack::{Job, JobError, JobOutcome, Mark, MarkResult};
+use crate::pack::{Job, JobError, JobOutcome, MarkJob, MarkResult};
 use crate::replication::wire;
 use crate::types::Generation;
 use crate::{mutants, shelf};
@@ -29,7 +29,7 @@ const BEHIND_BYTES_MAX: u64 = 4 << 20;
 /// The greatest number of bytes that the offset map uses for each object.
 const MAP_SLOT_BYTES: u64 = 8;
 
-impl Generations {
+impl GenerationHandler {
     pub(super) fn poll_mark(
         &mut self,
         pack: &Pack,
@@ -50,7 +50,7 @@ impl Generations {
                 if local_file::bad_from(cx).is_some()
                     && local_file::damage_map_at(settled(cx), cx).is_none() => {}
             MarkState::No => {
-                let mark = Mark::new(cx.file.shelf().name().to_string(), settled(cx));
+                let mark = MarkJob::new(cx.file.shelf().name().to_string(), settled(cx));
                 let mark = mark.around(local_file::damage_map_at(settled(cx), cx));
                 let job = jobs::start_job(GenerationJob::Mark, Job::Mark(mark), cx);
                 slog::info!(cx.log, "pack: marking"; "generation" => pack.generation.0, "at" => settled(cx).0);
@@ -117,7 +117,7 @@ impl Generations {
                 let name = cx.file.shelf().name().to_string();
                 let job = jobs::start_job(
                     GenerationJob::Mark,
-                    Job::Mark(Mark::extend(name, marked, settled(cx))),
+                    Job::Mark(MarkJob::extend(name, marked, settled(cx))),
                     cx,
                 );
                 self.pack.marking = MarkState::Running { job, extensions: extensions + 1 };
@@ -131,7 +131,7 @@ impl Generations {
     pub(super) fn is_foreign(
         &self,
         pack: &Pack,
-        seal: &Seal,
+        seal: &PackMarkResult,
         master: Option<MastershipInfo>,
     ) -> bool {
         let is_its = master.is_some_and(|master| master.epoch == pack.started_epoch);
@@ -142,7 +142,7 @@ impl Generations {
             if (*p, *f) == (seal.pack_seq, seal.cut_seq))
     }
 
-    pub(super) fn cancel_foreign(&mut self, seal: &Seal, cx: &mut Context) {
+    pub(super) fn cancel_foreign(&mut self, seal: &PackMarkResult, cx: &mut Context) {
         if !self.pack.foreign.take(PROPOSE_AGAIN_MS, cx.now) {
             return;
         }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{BuildState, MarkState};
 use crate::control::PackObstacle;
-use crate::node::handlers::generations::Generations;
+use crate::node::handlers::generations::GenerationHandler;
 use crate::node::handlers::generations::new_base::NewBaseStage;
 use crate::node::state::{Context, local_file};
 use crate::replication::wire;
@@ -21,7 +21,7 @@ fn is_held_back(cx: &Context) -> bool {
     cx.control.pack().is_some_and(|pack| pack.is_held_back(cx.setup.id))
 }
 
-impl Generations {
+impl GenerationHandler {
     /// The progress of the pack, for this node's heartbeats. None if there is no pack.
     pub fn pack_progress(&self, cx: &Context) -> Option<PackProgress> {
         let (id, generation) = self.pack.of?;

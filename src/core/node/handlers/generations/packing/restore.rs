@@ -9,14 +9,14 @@ use packmaster_proto::control::{PackBase, RestoreSource};
 use roaring::RoaringTreemap;
 
 use super::{BuildState, MarkState, settled};
-use crate::control::{GenerationRecord, Pack, Seal};
+use crate::control::{GenerationRecord, Pack, PackMarkResult};
 use crate::delays::RetryTimer;
-use crate::node::handlers::generations::Generations;
+use crate::node::handlers::generations::GenerationHandler;
 use crate::node::handlers::generations::base_fetch::partial_name;
 use crate::node::handlers::generations::new_base::{NewBaseStage, source_file};
 use crate::node::handlers::generations::rebase::RebaseStage;
 use crate::node::state::{Context, GenerationJob, NextGenerationFile, consensus, jobs, local_file};
-use crate::pack::{Job, Mark};
+use crate::pack::{Job, MarkJob};
 use crate::replication::wire;
 use crate::shelf::Shelf;
 use crate::types::{Generation, Seq};
@@ -42,7 +42,7 @@ fn revived(kept: &RoaringTreemap, generation: Generation, cx: &Context) -> Optio
     Some(revived)
 }
 
-impl Generations {
+impl GenerationHandler {
     /// On the master: starts to mark the earlier state, or seals at once if a mark is not needed or not possible.
     pub(super) fn begin_restore_mark(&mut self, source: &RestoreSource, cx: &mut Context) {
         let generation = Generation(source.generation);
@@ -53,8 +53,11 @@ impl Generations {
         let Some(file) = source_file(source, cx).filter(|_| is_comparable) else {
             return self.seal_restore(None, cx);
         };
-        let job =
-            jobs::start_job(GenerationJob::Mark, Job::Mark(Mark::new(file, Seq(source.seq))), cx);
+        let job = jobs::start_job(
+            GenerationJob::Mark,
+            Job::Mark(MarkJob::new(file, Seq(source.seq))),
+            cx,
+        );
         self.pack.begin(cx.now);
         self.pack.marking = MarkState::Running { job, extensions: 0 };
     }
@@ -85,7 +88,7 @@ impl Generations {
     pub(super) fn start_restore(
         &mut self,
         pack: &Pack,
-        seal: &Seal,
+        seal: &PackMarkResult,
         source: &RestoreSource,
         cx: &mut Context,
     ) {

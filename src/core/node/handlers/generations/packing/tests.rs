@@ -11,7 +11,7 @@ use crate::node::testing::{
     asked_for, carry_out, decide, elect_second, first_of_three, make_open_master, own_generation,
 };
 use crate::node::{Action, Core, Input};
-use crate::pack::{Build, Job, JobError, JobOutcome};
+use crate::pack::{BuildBaseJob, Job, JobError, JobOutcome};
 use crate::shelf::Shelf;
 use crate::shelf::testing::commit;
 use crate::storage::Disk;
@@ -37,7 +37,7 @@ fn re_chaining() -> Core {
     let mut core = first_of_three(disk.clone(), at(0));
     core.cx.file.set_committed(core.cx.file.tip().seq);
     core.apply_committed();
-    let build = Build::new(FIRST.into(), Generation(2), cut, cut, "built".into());
+    let build = BuildBaseJob::new(FIRST.into(), Generation(2), cut, cut, "built".into());
     let Ok(JobOutcome::Built(built)) = Job::Build(build).run(&*disk) else { panic!("no base") };
     let name = file_name(Generation(2), built.base_hash);
     disk.rename("built", &name).unwrap();

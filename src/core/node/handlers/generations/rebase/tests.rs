@@ -12,12 +12,12 @@ use crate::node::handlers::generations::{building_name, file_name};
 use crate::node::state::local_file;
 use crate::node::testing::{asked_for, carry_out, elect_second, first_of, first_of_three, says};
 use crate::node::{Action, Core, Input};
-use crate::pack::{Build, FinishedBase};
+use crate::pack::{BuildBaseJob, FinishedBase};
 use crate::replication::wire;
 use crate::shelf::testing::commit;
 use crate::storage::layer::{DiskLayer, FileLayer};
 use crate::storage::mem::MemDisk;
-use crate::storage::task::{FIRST, TaskDone};
+use crate::storage::task::{DiskTaskResult, FIRST};
 use crate::storage::{Disk, DiskError, DiskFile};
 use crate::types::{Chain, ConnId, Epoch};
 
@@ -77,7 +77,7 @@ fn a_failed_read_during_a_rebase_leaves_no_transactions_behind() {
     commit(&mut first, &[(0, b"after the cut", &[])]);
     let tip = commit(&mut first, &[(0, b"acknowledged", &[])]);
     let cut_chain = first.tip_at(cut).unwrap().unwrap().chain;
-    let build = Build::new(FIRST.into(), Generation(2), cut, cut, "base.durus".into());
+    let build = BuildBaseJob::new(FIRST.into(), Generation(2), cut, cut, "base.durus".into());
     let Ok(JobOutcome::Built(built)) = Job::Build(build).run(&disk) else { panic!("no base") };
     let record = GenerationRecord {
         number: Generation(2),
@@ -129,7 +129,7 @@ fn a_long_tail_is_re_chained_in_steps_and_its_objects_are_not_reported_as_remove
     commit(&mut first, &[(5, b"new", &[])]);
     let tip = (0..100).map(|_| commit(&mut first, &[(0, b"after the cut", &[5])])).last().unwrap();
     let cut_chain = first.tip_at(cut).unwrap().unwrap().chain;
-    let build = Build::new(FIRST.into(), Generation(2), cut, cut, "base.durus".into());
+    let build = BuildBaseJob::new(FIRST.into(), Generation(2), cut, cut, "base.durus".into());
     let Ok(JobOutcome::Built(built)) = Job::Build(build).run(&disk) else { panic!("no base") };
     let record = GenerationRecord {
         number: Generation(2),
@@ -225,7 +225,7 @@ fn a_base_is_opened_after_its_own_rename_and_not_after_an_earlier_one_to_the_sam
     };
     let ours = asked_for(&mut core).iter().filter_map(is_rename).next_back().unwrap();
     let mut opens = |done: u64| {
-        core.on_disk_done(done, Ok(TaskDone::Nothing));
+        core.on_disk_done(done, Ok(DiskTaskResult::Nothing));
         asked_for(&mut core)
             .iter()
             .any(|action| matches!(action, Action::Job { work: Job::Open(_), .. }))

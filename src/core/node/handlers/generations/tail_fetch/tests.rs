@@ -8,7 +8,7 @@ use crate::node::handlers::role::Role;
 use crate::node::testing::{asked_for, decide, first_of_three, says};
 use crate::node::{Action, Core, Input};
 use crate::storage::mem::MemDisk;
-use crate::storage::task::{DiskTask, TaskDone};
+use crate::storage::task::{DiskTask, DiskTaskResult};
 use crate::types::Epoch;
 
 const NOW: Now = Now { mono_us: 1, wall_us: 1 };
@@ -22,7 +22,7 @@ fn is_elected(core: &mut Core, epoch: u64, reason: Reason, floor: Tip) -> Vec<Ac
         Action::Disk { task, work: DiskTask::Promise { .. } } => Some(*task),
         _ => None,
     });
-    let (task, result) = (promise.expect("a promise"), Ok(TaskDone::Nothing));
+    let (task, result) = (promise.expect("a promise"), Ok(DiskTaskResult::Nothing));
     core.step(NOW, Input::DiskDone { task, result }, &mut Vec::new());
     let elect = Elect {
         epoch,
@@ -94,7 +94,7 @@ fn a_long_transaction_is_fetched_in_pieces() {
         Bytes::from([head, vec![b'x'; len]].concat())
     };
     let meta = |seq| shelf::TxMeta {
-        kind: shelf::Kind::Commit,
+        kind: shelf::TransactionKind::Commit,
         epoch: Epoch(1),
         seq,
         time_us: 1,

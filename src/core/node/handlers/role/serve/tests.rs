@@ -15,7 +15,7 @@ use crate::node::state::{DiskTaskPurpose, consensus};
 use crate::node::testing::{asked_for, carry_out, first_of, open_master, says};
 use crate::node::{Action, Core, Input};
 use crate::shelf::testing::commit;
-use crate::shelf::{Kind, Shelf};
+use crate::shelf::{Shelf, TransactionKind};
 use crate::storage::DiskError;
 use crate::storage::mem::MemDisk;
 use crate::storage::task::{DiskTask, FIRST};
@@ -30,7 +30,7 @@ fn transactions_that_a_client_was_told_in_advance_count_only_if_the_master_has_t
     let mut shelf = Shelf::create(&*disk, FIRST).unwrap();
     commit(&mut shelf, &[(0, b"root", &[])]);
     let at = shelf.tip().offset;
-    let start = crate::shelf::testing::append(&mut shelf, Kind::EpochStart, &[]);
+    let start = crate::shelf::testing::append(&mut shelf, TransactionKind::EpochStart, &[]);
     shelf.file().write_at(at, &start).unwrap();
     commit(&mut shelf, &[(1, b"of the later epoch", &[])]);
     let (first, later) = (shelf.tip_at(Seq(1)).unwrap().unwrap().epoch, shelf.tip().epoch);

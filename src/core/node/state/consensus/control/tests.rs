@@ -3,7 +3,7 @@ use std::sync::Arc;
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::control::{Pulse, RaftMessage};
 
-use crate::node::state::StandingChange;
+use crate::node::state::VotingEligibilityChange;
 use crate::node::testing::{carry_out, first_of_three, says};
 use crate::node::{Action, Core, Input};
 use crate::replication::quorum::Durability;
@@ -101,7 +101,7 @@ fn a_node_that_may_not_campaign_is_not_woken_for_it() {
     let mut core = follower();
     refuses(&mut core, at(3), 2);
     answers(&mut core, at(4), raft(3, REQUEST_PRE_VOTE, 2));
-    core.cx.voter.change(StandingChange::Contradicted(Default::default()));
+    core.cx.voter.change(VotingEligibilityChange::Contradicted(Default::default()));
     for _ in 0..3 {
         core.step(at(100), Input::Tick, &mut Vec::new());
     }

@@ -18,7 +18,7 @@ const NOW: Now = Now { mono_us: 1, wall_us: 1 };
 /// Builds the transaction after `tip`, which stores an object of this many bytes. Returns it with its end.
 fn transaction(tip: &Tip, bytes: u8) -> (Bytes, Tip) {
     let meta = shelf::TxMeta {
-        kind: shelf::Kind::Commit,
+        kind: shelf::TransactionKind::Commit,
         epoch: Epoch(1),
         seq: tip.seq.next(),
         time_us: 1,
@@ -186,7 +186,7 @@ fn a_transaction_is_hashed_while_its_pieces_arrive() {
     let mut core = first_of_three(Arc::new(MemDisk::default()), NOW);
     let prev = core.cx.file.shelf.tip();
     let meta = shelf::TxMeta {
-        kind: shelf::Kind::Commit,
+        kind: shelf::TransactionKind::Commit,
         epoch: Epoch(1),
         seq: prev.seq.next(),
         time_us: 1,

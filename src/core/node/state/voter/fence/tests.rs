@@ -7,7 +7,7 @@ use packmaster_proto::replication::{Append, Tip};
 
 use crate::node::{Action, Core, Input, testing};
 use crate::storage::mem::MemDisk;
-use crate::storage::task::{DiskTask, TaskDone};
+use crate::storage::task::{DiskTask, DiskTaskResult};
 use crate::types::Now;
 
 const NOW: Now = Now { mono_us: 1, wall_us: 1 };
@@ -33,7 +33,7 @@ fn promise_task(actions: &[Action], promised: u64) -> u64 {
 
 fn done(core: &mut Core, task: u64) -> Vec<Action> {
     let mut out = Vec::new();
-    core.step(NOW, Input::DiskDone { task, result: Ok(TaskDone::Nothing) }, &mut out);
+    core.step(NOW, Input::DiskDone { task, result: Ok(DiskTaskResult::Nothing) }, &mut out);
     out
 }
 

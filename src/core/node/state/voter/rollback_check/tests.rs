@@ -17,7 +17,7 @@ use crate::replication::wire;
 use crate::shelf::{self, TxMeta};
 use crate::storage::mem::MemDisk;
 use crate::storage::promise;
-use crate::storage::task::{AMNESIAC, DiskTask, TaskDone};
+use crate::storage::task::{AMNESIAC, DiskTask, DiskTaskResult};
 use crate::types::{CommitId, Epoch, NodeId, Now, Seq, Tip};
 
 fn node(disk: &Arc<MemDisk>) -> Core {
@@ -146,7 +146,7 @@ fn transactions_fetched_after_the_start_do_not_refute_a_claim() {
     let mut core = node(&disk);
     says(&mut core, at(1), 2, beat(3, 1));
     says(&mut core, at(2), 3, beat(3, 0));
-    let epoch_start = shelf::Kind::EpochStart;
+    let epoch_start = shelf::TransactionKind::EpochStart;
     shelf::testing::append(core.cx.file.shelf_mut(), epoch_start, &[]);
     assert_eq!(core.cx.file.tip().seq, Seq(1), "it was fetched");
     says(&mut core, at(101), 2, beat(3, 1));
@@ -290,7 +290,7 @@ fn transactions_before_a_cut_are_durable_only_when_the_disk_confirms() {
     let blank = core.cx.file.tip();
     let transaction = |after: Tip| {
         let meta = TxMeta {
-            kind: shelf::Kind::EpochStart,
+            kind: shelf::TransactionKind::EpochStart,
             epoch: Epoch(5),
             seq: after.seq.next(),
             time_us: 1,
@@ -329,7 +329,7 @@ fn transactions_before_a_cut_are_durable_only_when_the_disk_confirms() {
     assert_eq!(core.cx.file.durable().seq, Seq(0), "the disk has said nothing yet");
     for action in out {
         if let Action::Disk { task, .. } = action {
-            let done = Input::DiskDone { task, result: Ok(TaskDone::Nothing) };
+            let done = Input::DiskDone { task, result: Ok(DiskTaskResult::Nothing) };
             core.step(at(3), done, &mut Vec::new());
         }
     }

@@ -10,16 +10,19 @@ use tokio::net::TcpListener;
 use super::*;
 use crate::net::frame::HELLO_BYTES_MAX;
 use crate::runtime::reactor::InputSender;
-use crate::security::{Authority, DAY, Keys, KeysInUse, PemFilePaths, Role, TransportSecurity};
+use crate::security::{
+    Authority, DAY, LoadedTlsCredentials, PemFilePaths, ReloadableTlsCredentials, Role,
+    TransportSecurity,
+};
 
 const SOON: Duration = Duration::from_secs(10);
 
-fn keys() -> Arc<KeysInUse> {
+fn keys() -> Arc<ReloadableTlsCredentials> {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("certs");
     Authority::create(&dir, "shop").unwrap();
     let made = Authority::open(&dir).unwrap().certify(Role::Node, "n1", DAY).unwrap();
-    Arc::new(KeysInUse::open(PemFilePaths::of_directory(&made.directory)).unwrap())
+    Arc::new(ReloadableTlsCredentials::open(PemFilePaths::of_directory(&made.directory)).unwrap())
 }
 
 fn beat(text: String) -> PeerMessage {
@@ -27,7 +30,11 @@ fn beat(text: String) -> PeerMessage {
 }
 
 /// Opens a connection, and sends all of `plain` in the same write as the end of the handshake.
-fn send_at_once(to: SocketAddr, keys: &Keys, plain: &[u8]) -> (Stream, ClientConnection) {
+fn send_at_once(
+    to: SocketAddr,
+    keys: &LoadedTlsCredentials,
+    plain: &[u8],
+) -> (Stream, ClientConnection) {
     let mut stream = Stream::connect(to).unwrap();
     let name = "node".try_into().unwrap();
     let mut tls = ClientConnection::new(keys.client.clone(), name).unwrap();
