@@ -31,6 +31,8 @@ use crate::status::Status;
 use crate::stock;
 
 const CLUSTER: &str = "test";
+/// How long the nodes of a steady cluster wait for a silent master.
+pub const STEADY_SILENCE: Duration = Duration::from_secs(5);
 /// How much of a node's log is printed when a test fails.
 const LOG_TAIL_BYTES: u64 = 12_000;
 /// How long a node may take to stop after SIGTERM.
@@ -186,6 +188,11 @@ impl Cluster {
     /// Starts three nodes with default settings, and waits until they are in step with an open master.
     pub fn start() -> Cluster {
         Builder::default().start()
+    }
+
+    /// Like `start`, but a busy machine causes no election (see `Builder::steady`).
+    pub fn steady() -> Cluster {
+        Builder::default().steady().start()
     }
 
     /// A directory for files of the test itself.

@@ -68,6 +68,12 @@ impl Builder {
         self
     }
 
+    /// Lets the nodes wait `STEADY_SILENCE` for a silent master, so that a busy machine causes no election. Only for
+    /// tests whose subject is not failure detection.
+    pub fn steady(self) -> Self {
+        self.set(&format!("timing.silence_ms={}", STEADY_SILENCE.as_millis()))
+    }
+
     /// Gives the node with this index the highest priority.
     pub fn prefer(mut self, i: usize) -> Self {
         self.preferred = Some(i);
