@@ -42,7 +42,8 @@ Example: packmaster ctl member add n4")]
     #[command(after_help = "\
 Everything takes effect without a restart. A new role is taken step by step; a master hands over first.
 The newest change counts: a restart of the node reverts nothing, but a value other than the role that you edit in \
-its configuration afterwards takes effect when it starts. If a host moves, name its new peer address; the other configurations need no change.
+its configuration afterwards takes effect when it starts. If a host moves, name its new peer address; the \
+other configurations need no change.
 Examples: packmaster ctl member set n2 --priority 5
           packmaster ctl member set n3 --role learner --wait
           packmaster ctl member set n3 --peer 10.0.0.9:3972 --reason 'new rack'")]
