@@ -64,11 +64,13 @@ fn proxies(cluster: &Cluster) -> Value {
 
 #[test]
 fn answers_across_a_kill_equal_those_of_a_node_that_lived() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::steady();
     let proxy = Proxy::start(&cluster, &[]);
     let master = cluster.master();
-    wait_until(&cluster, "a slave", || proxy.followed(&cluster) != master);
-    let (victim, lives) = (proxy.followed(&cluster), cluster.nodes[master].durus);
+    let victim = cluster.wait_for("a slave", SOON.as_secs(), |cluster| {
+        Some(proxy.followed(cluster)).filter(|node| *node != master)
+    });
+    let lives = cluster.nodes[master].durus;
     let mut writer = fill(lives);
     let mut both = [connect(proxy.address), connect(lives)];
     let oids = both.each_mut().map(|client| {
@@ -95,7 +97,7 @@ fn answers_across_a_kill_equal_those_of_a_node_that_lived() {
 
 #[test]
 fn clients_stay_through_a_restart_of_all_nodes_and_through_packs_that_the_proxy_has_missed() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::steady();
     let proxy = Proxy::start(&cluster, &[]);
     let mut client = fill(proxy.address);
     client.load_all(&[1, 9]).unwrap();
@@ -103,7 +105,9 @@ fn clients_stay_through_a_restart_of_all_nodes_and_through_packs_that_the_proxy_
     client.send(b"C").unwrap();
     assert_eq!(client.receive().unwrap(), [0; 4]);
     client.send(&commit_data(&[(2, record(2, b"waited", &[]))])).unwrap();
-    assert!(page(proxy.http, "/ready").starts_with("HTTP/1.1 503"));
+    wait_until(&cluster, "a proxy that is not ready", || {
+        page(proxy.http, "/ready").starts_with("HTTP/1.1 503")
+    });
     (0..3).for_each(|node| cluster.launch(node));
     assert_eq!(client.receive().unwrap(), *b"O");
 
@@ -263,7 +267,8 @@ fn a_draining_proxy_frees_its_address_keeps_its_clients_and_then_leaves_the_clus
     assert!(
         cluster.wait_for("the new proxy to end", 20, |_| new.child.try_wait().unwrap()).success()
     );
-    assert_eq!(proxies(&cluster), json!({"connected": [], "silent": 0}));
+    let none = json!({"connected": [], "silent": 0});
+    wait_until(&cluster, "a status without proxies", || proxies(&cluster) == none);
     cluster.finish();
 }
 

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use cluster_tests::binary::packmaster;
 use cluster_tests::client::{Client, Loaded};
-use cluster_tests::cluster::Cluster;
+use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::proxy::Proxy;
 
 const SOON_S: u64 = 30;
@@ -60,13 +60,10 @@ fn a_proxy_moves_to_the_master_when_its_clients_write() {
 
 #[test]
 fn with_max_staleness_only_the_first_sync_and_that_after_a_conflict_ask_the_cluster() {
-    let cluster = Cluster::start();
+    // With more nodes, the proxy would leave one that stalls, which makes one more sync strict.
+    let cluster = Builder::default().nodes(1).start();
     let (proxy, mut writer) =
         (Proxy::start(&cluster, &["--set", "max_staleness=1h"]), writer(&cluster));
-    // A change of the node would make one more sync strict.
-    cluster.wait_for("a slave", SOON_S, |cluster| {
-        (proxy.followed(cluster) != cluster.master()).then_some(())
-    });
     let mut reader = Client::connect(proxy.address).unwrap();
     let local_after_sync =
         |reader: &mut Client| reader.sync().map(|_| count(&proxy, "local")).unwrap();

@@ -103,7 +103,7 @@ fn kill(fixture: &mut Fixture, whom: Whom, down_ms_max: u64) {
     fixture.cluster.kill(i);
     fixture.pause(0, down_ms_max);
     fixture.cluster.launch(i);
-    fixture.cluster.wait_healthy();
+    fixture.cluster.wait_healthy_at(i);
     fixture.healed(i);
 }
 

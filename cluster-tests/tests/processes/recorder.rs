@@ -3,7 +3,7 @@
 use std::fs;
 
 use cluster_tests::client::Client;
-use cluster_tests::cluster::{Builder, Cluster};
+use cluster_tests::cluster::{Builder, Cluster, STEADY_SILENCE};
 use cluster_tests::damage;
 use cluster_tests::ports::Ports;
 use serde_json::Value;
@@ -25,7 +25,7 @@ fn commit(cluster: &Cluster, node: usize, times: usize) {
 #[test]
 fn a_real_kill_replays_after_the_ring_has_wrapped_twice() {
     let mut cluster =
-        Builder::default().set("limits.recording_bytes_max=2097152").prefer(0).start();
+        Builder::default().set("limits.recording_bytes_max=2097152").prefer(0).steady().start();
     let first_and_last = |cluster: &Cluster| {
         let trace =
             typed(cluster, "rm -f n2.rec; packmaster ctl record n2 && packmaster replay n2.rec");
@@ -82,7 +82,7 @@ fn a_real_kill_replays_after_the_ring_has_wrapped_twice() {
 
 #[test]
 fn forecasts_come_true() {
-    let mut cluster = Builder::default().prefer(0).start();
+    let mut cluster = Builder::default().prefer(0).steady().start();
     let forecast = |cluster: &Cluster, event: &str| -> Value {
         serde_json::from_str(&typed(
             cluster,
@@ -96,7 +96,9 @@ fn forecasts_come_true() {
     assert!(forecast(&cluster, "pack")["decisions"].to_string().contains("generation"));
     let cut = forecast(&cluster, "cut n1 n2 n3");
     assert_eq!(cut["clients"][0]["still_waiting"], true, "{cut}");
-    assert!(cut["clients"][1]["longest_wait_ms"].as_f64().unwrap() > 500.0, "{cut}");
+    // The simulation has the timing of the nodes. The silence begins with the last heartbeat before the cut.
+    let least_ms = (STEADY_SILENCE.as_millis() - 100) as f64;
+    assert!(cut["clients"][1]["longest_wait_ms"].as_f64().unwrap() > least_ms, "{cut}");
     cluster.ctl(&["pause"]).done();
     assert_eq!(forecast(&cluster, "kill n1")["master"], Value::Null);
     cluster.ctl(&["resume"]).done();

@@ -186,7 +186,7 @@ fn a_replica_follows_a_stock_server_through_kills_and_a_pack() {
 
 #[test]
 fn a_replica_follows_a_cluster_through_a_pack_and_a_promote() {
-    let cluster = Builder::default().prefer(0).start();
+    let cluster = Builder::default().prefer(0).steady().start();
     let dir = TempDir::new().expect("create a directory");
     let (copy, log) = (dir.path().join("copy.durus"), dir.path().join("log"));
     let port = cluster.nodes[0].durus.port();

@@ -47,7 +47,7 @@ fn let_in(cluster: &mut Cluster, i: usize, asked: usize) {
 
 #[test]
 fn a_cluster_continues_on_the_last_disk_and_old_nodes_do_no_harm() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::steady();
     let master = cluster.master();
     let (last, lost, old) = ((master + 1) % 3, master, (master + 2) % 3);
     add(cluster.nodes[last].durus, 1);

@@ -97,7 +97,7 @@ fn long_run_damaged_blocks_and_cut_files_are_repaired_under_stock_clients() {
 
 /// Damages files of running nodes in six rounds, and checks that the nodes repair them.
 fn heals(name: &str, seed: u64, what: &[Damage]) {
-    let mut fixture = Fixture::start(name, Builder::default(), &everywhere(), seed);
+    let mut fixture = Fixture::start(name, Builder::default().steady(), &everywhere(), seed);
     let mut damaged = Vec::new();
     let mut loads = 0;
     for round in 0..6 {
@@ -121,13 +121,13 @@ fn heals(name: &str, seed: u64, what: &[Damage]) {
     fixture.cluster.wait_for("every block to be repaired", 30, |cluster| {
         (sum(cluster, "blocks_unrepaired") == 0).then_some(())
     });
-    let (found, repaired) = (
-        sum(&fixture.cluster, "blocks_found_total"),
-        sum(&fixture.cluster, "blocks_repaired_total"),
-    );
-    let status = fixture.cluster.wait_healthy();
-    let told: u64 = status.nodes.iter().map(|node| node.rot.repaired_blocks).sum();
-    assert_eq!(told, repaired, "repaired blocks in the status and in the metrics");
+    // The status learns of the other nodes' repairs from their next heartbeats.
+    let repaired = fixture.cluster.wait_for("the same repairs as in the metrics", 30, |cluster| {
+        let status = cluster.try_status().ok().filter(|status| status.is_healthy())?;
+        let told: u64 = status.nodes.iter().map(|node| node.rot.repaired_blocks).sum();
+        (told == sum(cluster, "blocks_repaired_total")).then_some(told)
+    });
+    let found = sum(&fixture.cluster, "blocks_found_total");
     for it in &damaged {
         let name = it.file.file_name().expect("the name of the file");
         let block = it.block as usize;
@@ -176,7 +176,7 @@ fn record_at(file: &Path, from: usize) -> u64 {
 /// complete valid file. Each damaged node must repair its base from the other two, and nothing may be lost.
 #[test]
 fn two_damaged_bases_are_repaired_with_an_outdated_third_file() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::steady();
     let master = cluster.master();
     let (slave, old) = ((master + 1) % 3, (master + 2) % 3);
     let mut client = Client::connect(cluster.nodes[master].durus).expect("connect");

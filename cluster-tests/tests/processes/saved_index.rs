@@ -69,7 +69,7 @@ fn a_killed_node_reads_little_and_repairs_what_was_damaged_meanwhile() {
     flip(&cluster.nodes[slave].file(), 40 * SIZE as u64 + 5000);
     cluster.launch(slave);
     cluster.wait_logged(slave, BY_INDEX, 2);
-    cluster.wait_healthy();
+    cluster.wait_healthy_at(slave);
     assert!(!is_verified(&cluster, slave));
     let read = bytes_read(&cluster, slave);
     assert!(read < 8 << 20, "the start has read {read} bytes");
