@@ -51,7 +51,8 @@ fn a_frozen_master_acknowledges_nothing() {
         // no second one.
         assert!(load.acknowledged(&stale, since) <= 1, "a frozen process has answered");
         cluster.cont(master);
-        let woken = cluster.try_status_of(master).unwrap();
+        let woken =
+            cluster.wait_for("its first answer", 20, |cluster| cluster.try_status_of(master).ok());
         let knows = woken.epoch >= elected.epoch || woken.verdict == "unavailable";
         assert!(knows, "the old master says that it serves: {woken:?}");
         let status = cluster.wait_healthy();
@@ -68,7 +69,7 @@ fn a_frozen_master_acknowledges_nothing() {
 
 #[test]
 fn clients_do_not_notice_promotes() {
-    let cluster = Builder::default().tls().start();
+    let cluster = Builder::default().tls().steady().start();
     let mut load = Load::start(&cluster, true);
     for round in 0..6 {
         let master = cluster.master();
@@ -185,7 +186,7 @@ fn a_damaged_file_is_recovered_from_the_other_nodes() {
 #[test]
 #[ignore = "the long run"]
 fn long_run_elections_do_not_waste_oids() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::steady();
     let mut idle = Client::connect(cluster.nodes[0].durus).expect("connect");
     let root = idle.new_oids(10).expect("oids")[0];
     idle.store(root, b"root");

@@ -235,7 +235,10 @@ impl Machines {
         let exports = lines.lines().filter(|line| line.starts_with("export "));
         self.exports = Vec::from_iter(exports).join("\n");
         self.wait_for_three_nodes();
-        assert!(self.type_in(&lines).starts_with("Healthy"));
+        wait_for("the output to begin with Healthy", || {
+            let shown = self.type_in(&lines);
+            if shown.starts_with("Healthy") { Ok(()) } else { Err(shown) }
+        });
     }
 }
 

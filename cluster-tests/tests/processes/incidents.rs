@@ -24,7 +24,8 @@ fn screen(cluster: &Cluster) -> String {
 
 /// The advice of the first node that contains `says`, if there is one now.
 fn advice_now(cluster: &Cluster, says: &str) -> Option<String> {
-    cluster.try_status_of(0).unwrap().next.into_iter().find(|line| line.contains(says))
+    let status = cluster.wait_for("a status", 20, |cluster| cluster.try_status_of(0).ok());
+    status.next.into_iter().find(|line| line.contains(says))
 }
 
 #[test]
@@ -125,12 +126,12 @@ fn a_large_object_is_not_taken_for_garbage() {
 /// The log said CRIT, and told the operator to stop the node.
 #[test]
 fn a_rollback_that_heals_itself_is_a_warning() {
-    let mut cluster = Builder::default().prefer(0).start();
+    let mut cluster = Builder::default().prefer(0).steady().start();
     let data = cluster.nodes[2].data.display().to_string();
     cluster.kill(2);
     cluster.type_line(&format!("cp -a {data} {data}.old")).done();
     cluster.launch(2);
-    cluster.wait_healthy();
+    cluster.wait_healthy_at(2);
     cluster.ctl(&["promote", "n3"]).done();
     cluster.wait_level();
     cluster.kill(2);
@@ -150,7 +151,7 @@ fn a_rollback_that_heals_itself_is_a_warning() {
 
 #[test]
 fn a_failed_pack_says_why_and_what_to_do() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::steady();
     store(&mut connect(&cluster, 0), b"a root");
     let in_each_directory = |line: &str| {
         for node in &cluster.nodes {

@@ -123,7 +123,7 @@ fn reads_do_not_wait_for_a_large_commit_on_a_slow_line() {
     /// At this rate the commit is under way until the test ends the limit.
     const BYTES_PER_S: u64 = 200_000;
     const READS: usize = 20;
-    let cluster = Builder::default().lines().start();
+    let cluster = Builder::default().lines().steady().start();
     let master = cluster.master();
     let (slave, other) = ((master + 1) % 3, (master + 2) % 3);
     let connect = |node: usize| Client::connect(cluster.nodes[node].durus).expect("connect");

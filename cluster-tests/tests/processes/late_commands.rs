@@ -12,7 +12,8 @@ const LATE_USER: &str = "latecomer";
 
 /// Starts a cluster whose master does not lead Raft. Returns it with the master and the Raft leader.
 fn apart() -> (Cluster, usize, usize) {
-    let cluster = Builder::default().lines().start();
+    // The Raft leader must stay as well, so the nodes wait 5 s for it too.
+    let cluster = Builder::default().lines().steady().set("timing.raft_election_ticks=200").start();
     let who = |cluster: &Cluster| {
         let status = cluster.wait_healthy();
         let of = |name: Option<String>| cluster.index(&name.expect("the status names the node"));

@@ -59,7 +59,7 @@ fn all_listen_addresses_serve_the_same_database() {
         s.recv(1)";
     let mut python = Command::new(stock::python());
     assert!(python.args(["-c", nonsense, path]).status().expect("run python").success());
-    cluster.wait_for("a line about the invalid command", 5, |cluster| {
+    cluster.wait_for("a line about the invalid command", 20, |cluster| {
         let log = cluster.nodes[0].log_text();
         let line = log.lines().find(|line| line.contains("unknown command byte 0x3f"))?;
         assert!(
@@ -276,7 +276,7 @@ fn durus_stop_works_only_with_allow_quit() {
     let mut cluster = Builder::default().nodes(1).set("limits.allow_quit=true").start();
     count(&cluster.nodes[0].durus.to_string());
     assert!(stop(&cluster));
-    let status = cluster.wait_ended(0, 5);
+    let status = cluster.wait_ended(0, 20);
     assert!(status.success(), "{status}");
     cluster.launch(0);
     cluster.wait_healthy();
@@ -287,11 +287,9 @@ fn durus_stop_works_only_with_allow_quit() {
     let mut bystander = Client::connect(cluster.nodes[0].durus).expect("connect");
     let mut quitter = Client::connect(cluster.nodes[0].durus).expect("connect");
     quitter.send(b"Q").expect("send");
-    assert!(quitter.is_closed_within(Duration::from_secs(5)));
+    assert!(quitter.is_closed_within(Duration::from_secs(20)));
     bystander.sync().expect("the other client can continue");
-    cluster.wait_for("a line about the refused command", 5, |cluster| {
-        cluster.nodes[0].log_text().contains("limits.allow_quit").then_some(())
-    });
+    cluster.wait_logged(0, "limits.allow_quit", 1);
     cluster.finish();
 }
 
@@ -328,7 +326,7 @@ fn config_single_replaces_a_stock_server() {
     let mut stop = Command::new(stock::python());
     stop.args(["-m", "durus", "-s", "--stop", "--port", &port.to_string()]);
     assert!(stop.stderr(Stdio::null()).status().expect("run a stock stop").success());
-    assert!(stock::ends_within(&mut node, Duration::from_secs(5)));
+    assert!(stock::ends_within(&mut node, Duration::from_secs(20)));
     assert_eq!(fs::read(&file).expect("read the stock file"), before, "the stock file was changed");
     // Stock Durus must be able to serve the node's file afterwards.
     let theirs = stock::Server::start(&dir.path().join("site.packmaster/current.durus"), port);

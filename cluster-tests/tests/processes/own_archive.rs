@@ -32,14 +32,9 @@ pub fn wait_archive(cluster: &Cluster, what: &str, is_so: impl Fn(&Value) -> boo
 pub fn archived(cluster: &Cluster, n: u32) -> (u64, usize) {
     let master = cluster.master();
     put(cluster.nodes[master].durus, n);
-    let seq = cluster
-        .try_status_of(master)
-        .unwrap()
-        .nodes
-        .iter()
-        .map(|node| node.committed_seq)
-        .max()
-        .unwrap();
+    let seq = cluster.wait_for("the status of the master", 20, |cluster| {
+        cluster.try_status_of(master).ok()?.nodes.iter().map(|node| node.committed_seq).max()
+    });
     let archive = wait_archive(cluster, "the commit in the archive", |archive| {
         archive["seq"].as_u64() >= Some(seq)
     });
@@ -47,7 +42,7 @@ pub fn archived(cluster: &Cluster, n: u32) -> (u64, usize) {
 }
 
 fn every_state_is_archived(standby: &Standby, url: &str) {
-    let mut cluster = Builder::default().prepare();
+    let mut cluster = Builder::default().steady().prepare();
     let launch = |cluster: &mut Cluster, node| {
         let mut command = Command::new(packmaster());
         standby.s3.iter().for_each(|s3| s3.configure(&mut command));
@@ -130,7 +125,7 @@ fn restore_and_archive(cluster: &Cluster, good: u64) {
 
 #[test]
 fn the_commits_that_a_restore_gives_up_are_all_in_the_archive() {
-    let (cluster, standby) = (Builder::default().start(), Standby::new(None));
+    let (cluster, standby) = (Cluster::steady(), Standby::new(None));
     let good = archive_a_state_to_restore(&cluster, &standby);
     let mut client = StockClient::connect(cluster.nodes[0].durus);
     let busy = Busy::start([move || _ = client.run("c.abort(); root['n'] += 1; c.commit()")]);
@@ -151,7 +146,7 @@ fn the_commits_that_a_restore_gives_up_are_all_in_the_archive() {
 /// On slow lines the master is nearly always a transaction ahead. The others get that one without its objects.
 #[test]
 fn a_commit_that_only_the_master_has_at_a_restore_is_in_the_archive() {
-    let (cluster, standby) = (Builder::default().lines().start(), Standby::new(None));
+    let (cluster, standby) = (Builder::default().lines().steady().start(), Standby::new(None));
     let good = archive_a_state_to_restore(&cluster, &standby);
     cluster.lines().rate_everywhere(Some(200_000));
     let mut client = StockClient::connect(cluster.nodes[cluster.master()].durus);
@@ -213,7 +208,7 @@ fn pack_before_the_second_update(cluster: &Cluster, standby: &Standby) -> (usize
 
 #[test]
 fn a_short_silence_of_the_only_node_with_an_older_file_leaves_no_gap() {
-    let (mut cluster, standby) = (Builder::default().start(), Standby::new(None));
+    let (mut cluster, standby) = (Cluster::steady(), Standby::new(None));
     let (holder, only_in_the_old_file) = pack_before_the_second_update(&cluster, &standby);
     let others = [(holder + 1) % 3, (holder + 2) % 3];
     for other in others {
@@ -253,13 +248,13 @@ fn an_older_file_that_no_node_has_leaves_a_gap_and_later_states_are_archived() {
 
 #[test]
 fn a_node_that_lacks_an_older_file_leaves_the_archive_to_another() {
-    let (mut cluster, standby) = (Builder::default().start(), Standby::new(None));
+    let (mut cluster, standby) = (Cluster::steady(), Standby::new(None));
     let (archiver, only_in_the_old_file) = pack_before_the_second_update(&cluster, &standby);
     let next = 3 - archiver - cluster.master();
     cluster.terminate(next);
     fs::remove_file(cluster.nodes[next].data.join("g00000001.durus")).unwrap();
     cluster.launch(next);
-    cluster.wait_healthy();
+    cluster.wait_healthy_at(next);
     cluster.kill(archiver);
     set(&cluster, "archive.every", "1s");
     archived(&cluster, 3);

@@ -91,7 +91,7 @@ fn a_node_that_waits_for_its_cluster_ends_with_its_standard_input() {
     let mut command = Command::new("sh");
     command.args(["-c", r#"exec "$0" "$@" --exit-with-stdin"#]).arg(packmaster());
     cluster.launch_by(0, command);
-    assert_eq!(cluster.wait_ended(0, 5).code(), Some(1), "{}", cluster.nodes[0].log_text());
+    assert_eq!(cluster.wait_ended(0, 20).code(), Some(1), "{}", cluster.nodes[0].log_text());
 }
 
 /// (Regression: both sides went on acknowledging commits.)

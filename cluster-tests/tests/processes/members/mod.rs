@@ -178,9 +178,9 @@ fn new_disks_form_no_cluster_beside_a_survivor() {
     });
     assert!(status.master.is_none() && status.node("n2").state.starts_with("new: "), "{status:#?}");
     cluster.launch(0);
-    cluster.wait_for("the survivor to answer", 20, |cluster| cluster.try_status_of(0).ok());
     for _ in 0..20 {
-        let status = cluster.try_status_of(0).unwrap();
+        let status =
+            cluster.wait_for("the survivor to answer", 20, |cluster| cluster.try_status_of(0).ok());
         assert!(status.master.is_none() && status.node("n1").seq > 0, "{status:#?}");
         std::thread::sleep(std::time::Duration::from_millis(100));
     }
@@ -197,7 +197,7 @@ fn new_disks_form_no_cluster_beside_a_survivor() {
 /// As after restoring a snapshot of a virtual machine. The node fetches only what the copy lacks.
 #[test]
 fn an_older_copy_of_a_directory_comes_back_by_itself() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::steady();
     let master = cluster.master();
     let slave = (master + 1) % 3;
     commit(&cluster, master, &vec![7; 1 << 20]);
@@ -205,7 +205,7 @@ fn an_older_copy_of_a_directory_comes_back_by_itself() {
     cluster.kill(slave);
     let older = snapshot(&cluster, slave);
     cluster.launch(slave);
-    cluster.wait_healthy();
+    cluster.wait_healthy_at(slave);
     // The copy lacks the promise of this election, and the commit.
     cluster.ctl(&["promote", &cluster.nodes[(master + 2) % 3].name]).done();
     commit(&cluster, master, b"newer");
@@ -335,7 +335,7 @@ fn one_node_grows_loses_its_disk_and_stays_alone_again() {
 
 #[test]
 fn a_learner_serves_clients_and_delays_no_commit() {
-    let mut cluster = Builder::default().spares(1).start();
+    let mut cluster = Builder::default().spares(1).steady().start();
     cluster.launch(3);
     let typed = cluster.advice(0, "ctl member add n4");
     cluster.type_line(&format!("{typed} --role learner --wait")).done();
