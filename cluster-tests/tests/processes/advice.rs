@@ -2,6 +2,7 @@
 //! types it exactly as printed, and checks that it solves the problem.
 
 use std::fs;
+use std::process::Stdio;
 
 use cluster_tests::client::{Client, Loaded, record};
 use cluster_tests::cluster::{Builder, Cluster};
@@ -10,8 +11,8 @@ use packmaster::admin::advice::{Advice, NodeLocation};
 use crate::replicate::Follower;
 
 const SOON_S: u64 = 20;
-/// A rate that makes a pack slow enough to be seen while it runs, and the size of an object that the pack must copy.
-const SLOW_PACK: &str = "1MiB";
+/// A rate that makes a pack last until the test lifts it, and the size of an object that the pack must copy.
+const SLOW_PACK: &str = "4KiB";
 const LARGE: usize = 1 << 20;
 
 /// Waits until the status of node `asked` suggests a command that contains `says`, and returns that line.
@@ -76,6 +77,10 @@ fn advice_starts_a_node_that_does_not_answer() {
 #[ignore = "the long run"]
 fn long_run_a_broken_network_is_named_and_no_node_is_to_be_killed() {
     let cluster = Builder::default().lines().prefer(0).start();
+    if cluster.master() != 0 {
+        cluster.ctl(&["promote", "n1"]).done();
+        cluster.wait_healthy();
+    }
     let ways = [(1, 2), (2, 1), (0, 2), (2, 0)];
     ways[..2].iter().for_each(|(from, to)| cluster.lines().stall(*from, *to));
     cluster.type_line(&line(&cluster, 0, "n2 and n3 cannot reach each other")).done();
@@ -96,7 +101,7 @@ fn long_run_a_broken_network_is_named_and_no_node_is_to_be_killed() {
 
 #[test]
 fn advice_resumes_elections_and_commits() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::steady();
     let (master, slave, other) = roles(&cluster);
 
     cluster.ctl(&["pause"]).done();
@@ -123,16 +128,23 @@ fn advice_resumes_elections_and_commits() {
 
 #[test]
 fn advice_shows_packs_and_kept_files() {
-    let mut cluster = Cluster::start();
-    let (master, slave, _) = roles(&cluster);
+    let mut cluster = Cluster::steady();
+    let (master, slave, other) = roles(&cluster);
     has_commits(&cluster, master, &vec![7; LARGE]);
     cluster.ctl(&["config", "set", "pack.rate", SLOW_PACK]).done();
     cluster.ctl(&["pack"]).done();
-    let follow = line(&cluster, master, "follow the pack");
-    cluster.type_line(&follow).done();
+    // The command starts a pack itself if the node that it asks knows of none.
+    let [follow, ..] = [master, slave, other].map(|i| line(&cluster, i, "follow the pack"));
+    let shown = cluster.dir().join("shown");
+    let said = || fs::read_to_string(&shown).unwrap();
+    let mut following = cluster.shell(&format!("exec {follow}"));
+    following.stdout(Stdio::null()).stderr(fs::File::create(&shown).unwrap());
+    let mut following = Follower(following.spawn().unwrap());
+    cluster.wait_for("the command to follow the pack", SOON_S, |_| said().find("following it"));
+    cluster.ctl(&["config", "set", "pack.rate", "default"]).done();
+    assert!(following.0.wait().unwrap().success(), "{}", said());
     assert_eq!(cluster.wait_healthy().generation.map(|it| it.number), Some(2));
 
-    cluster.ctl(&["config", "set", "pack.rate", "default"]).done();
     cluster.kill(slave);
     // One older file is kept in any case.
     for _ in 0..2 {
@@ -148,7 +160,7 @@ fn advice_shows_packs_and_kept_files() {
 
 #[test]
 fn advice_promotes_the_preferred_node() {
-    let cluster = Builder::default().prefer(1).start();
+    let cluster = Builder::default().steady().prefer(1).start();
     if cluster.master() == 1 {
         cluster.ctl(&["promote", "n1"]).done();
     }
@@ -161,7 +173,7 @@ fn advice_promotes_the_preferred_node() {
 
 #[test]
 fn advice_restores_lost_files() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::steady();
     let (master, slave, other) = roles(&cluster);
     has_commits(&cluster, master, b"something");
     cluster.wait_level();

@@ -98,7 +98,7 @@ fn a_lone_node_gives_a_backup_only_on_request_and_that_rotates_nothing() {
 
 #[test]
 fn a_witness_and_a_frozen_node_are_passed_over() {
-    let mut cluster = Builder::default().witness().start();
+    let mut cluster = Builder::default().steady().witness().start();
     let dir = directory(&cluster, "out");
     commit(&cluster, 3, 10);
     let (master, witness) = (cluster.master(), cluster.nodes[2].peer);

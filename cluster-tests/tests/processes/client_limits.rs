@@ -63,7 +63,6 @@ fn each_exceeded_limit_disconnects_the_client_and_is_logged_and_counted() {
         "input_buffered_bytes_max=\"16 KiB\"",
         "commits_waiting_bytes_max=\"64 KiB\"",
         "unused_oids_max=255",
-        "command_max=\"1s\"",
     ];
     let mut builder = Builder::default().nodes(1);
     for setting in settings {
@@ -91,7 +90,6 @@ fn each_exceeded_limit_disconnects_the_client_and_is_logged_and_counted() {
         ("bulk_oids_max", bulk(51, 1)),
         ("session_bytes_max", much_read),
         ("unused_oids_max", b"M\xffM\xff".to_vec()),
-        ("command_max", b"L\0\0".to_vec()),
     ];
     for (limit, bytes) in &offences {
         let mut offender = connect(to);
@@ -101,7 +99,6 @@ fn each_exceeded_limit_disconnects_the_client_and_is_logged_and_counted() {
         is_said_and_counted(&cluster, limit, &from);
         assert!(matches!(bystander.load(1).expect("load"), Loaded::Record(_)), "{limit}");
     }
-    assert_eq!(metric(&cluster, "packmaster_limit", "command_max"), 1.0);
     assert_eq!(metric(&cluster, "packmaster_limit", "session_bytes_max"), 262_144.0);
     // Forty clients that exceed the number of clients are all counted, but logged only now and then.
     let _held: Vec<Client> = (0..3).map(|_| connect(to)).collect();
@@ -109,12 +106,29 @@ fn each_exceeded_limit_disconnects_the_client_and_is_logged_and_counted() {
         let mut refused = Client::connect_silent(to).expect("connect");
         assert!(refused.is_closed_within(SOON), "a fifth client was accepted");
     }
-    assert_eq!(metric(&cluster, "packmaster_limit_hits_total", "clients_max"), 40.0);
+    cluster.wait_for("40 refused clients to be counted", 20, |cluster| {
+        (metric(cluster, "packmaster_limit_hits_total", "clients_max") == 40.0).then_some(())
+    });
     cluster.wait_logged(0, "limits.clients_max,", 1);
     let log = cluster.nodes[0].log_text();
     let lines = log.lines().filter(|line| line.contains("limits.clients_max,")).count();
     assert!((1..10).contains(&lines), "{lines} lines about 40 refused clients");
     bystander.sync().expect("the other client can continue");
+    cluster.finish();
+}
+
+/// This limit has a node of its own, since on a busy machine any client may pause for a second inside a long command.
+#[test]
+fn a_pause_inside_a_command_disconnects_the_client_and_is_logged_and_counted() {
+    let cluster = Builder::default().nodes(1).set("limits.command_max=\"1s\"").start();
+    let to = cluster.nodes[0].durus;
+    let (mut bystander, mut offender) = (connect(to), connect(to));
+    let from = offender.address().to_string();
+    offender.send(b"L\0\0").expect("send");
+    assert!(offender.is_closed_within(SOON), "the client is still connected");
+    is_said_and_counted(&cluster, "command_max", &from);
+    assert_eq!(metric(&cluster, "packmaster_limit", "command_max"), 1.0);
+    assert_eq!(bystander.load(0).expect("load"), Loaded::NoSuchObject);
     cluster.finish();
 }
 
@@ -232,7 +246,7 @@ fn large_answers_are_sent_only_as_fast_as_the_client_reads() {
 fn thousands_of_pack_requests_start_only_a_few_packs() {
     const ASKED: usize = 128 << 10;
     // At this level the log has the commands that were refused.
-    let cluster = Builder::default().set("log.level=\"debug\"").start();
+    let cluster = Builder::default().steady().set("log.level=\"debug\"").start();
     let to = cluster.nodes[cluster.master()].durus;
     let mut bystander = connect(to);
     fill(&mut bystander, 0, 10);
@@ -271,7 +285,7 @@ fn thousands_of_pack_requests_start_only_a_few_packs() {
 /// `limits.wait_max`.
 #[test]
 fn without_a_majority_a_waiting_client_is_disconnected_after_wait_max() {
-    let mut cluster = Builder::default().set("limits.wait_max=\"2s\"").start();
+    let mut cluster = Builder::default().steady().set("limits.wait_max=\"2s\"").start();
     let last = cluster.master();
     let mut idle = connect(cluster.nodes[last].durus);
     let mut client = connect(cluster.nodes[last].durus);
@@ -288,6 +302,7 @@ fn without_a_majority_a_waiting_client_is_disconnected_after_wait_max() {
     assert!(!idle.is_closed_within(Duration::from_secs(1)), "an idle client was disconnected");
     let hits =
         |cluster: &Cluster| metric_of(cluster, last, "packmaster_limit_hits_total", "wait_max");
+    cluster.wait_logged(last, "limit: limits.wait_max,", 1);
     assert_eq!(hits(&cluster), 1.0);
     // The same applies to a node that has not been able to serve since its start.
     cluster.kill(last);
@@ -301,6 +316,7 @@ fn without_a_majority_a_waiting_client_is_disconnected_after_wait_max() {
     assert!(early.is_closed_within(SOON), "the client is still connected");
     assert!(since.elapsed() >= Duration::from_millis(1900), "{:?}", since.elapsed());
     assert!(!idle.is_closed_within(Duration::from_secs(1)), "an idle client was disconnected");
+    cluster.wait_logged(last, "limit: limits.wait_max,", 2);
     assert_eq!(hits(&cluster), 1.0, "the new process counts from 0");
     let log = cluster.nodes[last].log_text();
     let lines: Vec<&str> =

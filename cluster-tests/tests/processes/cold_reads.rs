@@ -17,7 +17,9 @@ const OBJECTS: u64 = 20_000;
 const TEXT: usize = 1000;
 /// Delay of each read that waits for the disk, in milliseconds.
 const READ_MS: u64 = 10;
-/// Objects in the bulk load. With that delay for each, it takes a second.
+/// The delay until the other client has made its commits, so that the load outlasts them on a slow machine too.
+const FIRST_READ_MS: u64 = 200;
+/// Objects in the bulk load. With `READ_MS` for each, it takes a second.
 const LOADED: u64 = 100;
 /// The load is repeated at most so often, until the disk has delayed that many reads.
 const LOADS_MAX: u64 = 15;
@@ -65,12 +67,15 @@ fn commits_do_not_wait_for_another_clients_reads_from_disk() {
     let mut commits = 0;
     for _ in 0..LOADS_MAX {
         fadvise(&file, 0, None, Advice::DontNeed).expect("drop the file from the page cache");
-        node.slow_disk().set_read_ms(READ_MS);
+        node.slow_disk().set_read_ms(if commits < COMMITS_MIN { FIRST_READ_MS } else { READ_MS });
         std::thread::scope(|scope| {
             let loading = scope.spawn(|| reader.load_all(&oids).expect("load"));
             while !loading.is_finished() {
                 commit(b"again");
                 commits += 1;
+                if commits == COMMITS_MIN {
+                    node.slow_disk().set_read_ms(READ_MS);
+                }
             }
             assert!(loading.join().expect("load") == warm, "the records have changed");
         });

@@ -36,21 +36,22 @@ fn client_with_root(cluster: &Cluster, node: usize) -> Client {
     client
 }
 
-fn set_durability(cluster: &Cluster, value: &str) {
+/// Changes the setting, and waits until the master uses it.
+fn set_durability(cluster: &Cluster, master: usize, value: &str) {
     cluster.ctl(&["config", "set", "durability", value]).done();
     cluster.wait_for("the setting", 10, |cluster| {
-        (cluster.try_status().ok()?.durability == value).then_some(())
+        (cluster.try_status_of(master).ok()?.durability == value).then_some(())
     });
 }
 
 #[test]
 fn with_durability_all_commits_wait_for_a_frozen_slave() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::steady();
     let master = cluster.wait_healthy().master.expect("there is a master");
     let master = cluster.index(&master);
     let (stopped, slave) = ((master + 1) % 3, (master + 2) % 3);
     let client = client_with_root(&cluster, master);
-    set_durability(&cluster, "all");
+    set_durability(&cluster, master, "all");
     let client = commit_aside(client, 0, b"all there")
         .recv_timeout(SOON)
         .expect("a commit with all nodes running");
@@ -63,7 +64,7 @@ fn with_durability_all_commits_wait_for_a_frozen_slave() {
     reader.sync().unwrap();
     assert!(matches!(reader.load(0).unwrap(), Loaded::Record(_)), "another client cannot read");
     let name = cluster.nodes[stopped].name.clone();
-    let status = cluster.wait_for("the status to say for which node commits wait", 10, |cluster| {
+    let status = cluster.wait_for("the status to say for which node commits wait", 20, |cluster| {
         let status = cluster.try_status().ok()?;
         status.summary.contains(&format!("Commits wait for {name}")).then_some(status)
     });
@@ -78,7 +79,7 @@ fn with_durability_all_commits_wait_for_a_frozen_slave() {
     cluster.stop(stopped);
     let waits = commit_aside(client, 0, b"released");
     assert_eq!(waits.recv_timeout(WAITS).err(), Some(RecvTimeoutError::Timeout));
-    set_durability(&cluster, "majority");
+    set_durability(&cluster, master, "majority");
     waits.recv_timeout(SOON).expect("the commit is acknowledged when the setting changes");
     cluster.cont(stopped);
     cluster.wait_level();
@@ -87,12 +88,12 @@ fn with_durability_all_commits_wait_for_a_frozen_slave() {
 
 #[test]
 fn with_durability_local_lost_commits_are_counted_named_and_kept() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::steady();
     let master = cluster.wait_healthy().master.expect("there is a master");
     let master = cluster.index(&master);
     let slaves = [(master + 1) % 3, (master + 2) % 3];
     let mut client = client_with_root(&cluster, master);
-    set_durability(&cluster, "local");
+    set_durability(&cluster, master, "local");
     client.commit(&[(0, record(0, b"everywhere", &[]))]).unwrap();
     cluster.wait_level();
 
