@@ -47,7 +47,7 @@ fn size_of(cluster: &Cluster, node: usize, oid: u64) -> u64 {
 }
 
 fn epoch(cluster: &Cluster) -> u64 {
-    cluster.try_status().map_or(0, |status| status.epoch)
+    cluster.wait_for("a status", 30, |cluster| cluster.try_status().ok()).epoch
 }
 
 /// Kills the master when only its own disk has a large transaction, and restarts it at once.
@@ -122,7 +122,7 @@ fn long_run_a_transfer_on_a_very_slow_line_causes_no_elections() {
 #[test]
 #[ignore = "the long run"]
 fn long_run_a_promote_updates_its_target_before_commits_wait() {
-    let cluster = Builder::default().lines().start();
+    let cluster = Builder::default().steady().lines().start();
     let oids = objects(&cluster, 3);
     cluster.wait_level();
     let master = cluster.master();
@@ -168,7 +168,7 @@ fn long_run_a_promote_updates_its_target_before_commits_wait() {
 #[test]
 #[ignore = "the long run"]
 fn long_run_a_promote_to_a_node_that_does_not_catch_up_is_cancelled() {
-    let cluster = Builder::default().lines().start();
+    let cluster = Builder::default().steady().lines().start();
     let oids = objects(&cluster, 1);
     cluster.wait_level();
     let master = cluster.master();

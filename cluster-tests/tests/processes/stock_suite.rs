@@ -88,7 +88,7 @@ enum Through {
 impl Through {
     fn cluster(self) -> Builder {
         match self {
-            Through::Master | Through::Slave => Builder::default(),
+            Through::Master | Through::Slave => Builder::default().steady(),
             Through::Single => Builder::default().nodes(1),
         }
     }
@@ -189,7 +189,7 @@ fn stock_stress_test_on_a_single_node() {
 fn long_run_stock_stress_test_while_masters_are_killed() {
     permit::take();
     const KILLS: usize = 6;
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::steady();
     let victim = cluster.master();
     let others: Vec<usize> = (0..3).filter(|&i| i != victim).collect();
     make_graph(&cluster.durus_ports(&others[..1]));
@@ -341,7 +341,7 @@ fn long_run_stock_suite_through_a_slave_while_the_master_is_killed() {
     let mut failures = Vec::new();
     let mut among = 0;
     for (module, class, check) in WHILE_KILLED {
-        let mut cluster = Cluster::start();
+        let mut cluster = Cluster::steady();
         let master = cluster.master();
         let slave = (master + 1) % cluster.nodes.len();
         let port = cluster.durus_ports(&[slave]);
@@ -385,7 +385,7 @@ fn long_run_stock_suite_through_a_proxy_whose_node_is_killed() {
     permit::take();
     let listed = python::run("stock_suite.py", &["list"], 60);
     let start = || {
-        let cluster = Cluster::start();
+        let cluster = Cluster::steady();
         (Proxy::start(&cluster, &[]), cluster)
     };
     let (mut shared, mut count, mut kills) = (start(), 0, 0);

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use cluster_tests::binary::packmaster;
 use cluster_tests::client::{Busy, Client, Committed, Loaded, record};
-use cluster_tests::cluster::Cluster;
+use cluster_tests::cluster::{Cluster, STEADY_SILENCE};
 use cluster_tests::ports::{Ports, allow_connections};
 
 use crate::security::lost_connections;
@@ -56,7 +56,7 @@ fn crowd(
 
 #[test]
 fn silent_connections_keep_nobody_out() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::steady();
     let master = cluster.master();
     let (slave, other) = ((master + 1) % 3, (master + 2) % 3);
     let node = &cluster.nodes[slave];
@@ -96,7 +96,7 @@ fn silent_connections_keep_nobody_out() {
 /// copy displaced the real node every 20 ms, and the cluster committed at a tenth of its rate.)
 #[test]
 fn a_copy_of_a_node_does_not_displace_it_and_is_reported() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::steady();
     let epoch = cluster.wait_healthy().epoch;
     let copied = (cluster.master() + 1) % 3;
     let (name, data) = (cluster.nodes[copied].name.clone(), cluster.nodes[copied].data.clone());
@@ -120,6 +120,7 @@ fn a_copy_of_a_node_does_not_displace_it_and_is_reported() {
             set("listen.durus", address(ports.port(0))),
             set("listen.peer", address(ports.port(1))),
             set("listen.http", address(ports.port(2))),
+            set("timing.silence_ms", STEADY_SILENCE.as_millis().to_string()),
             set("log.file", dir.path().join("log").display().to_string()),
         ])
         .spawn()

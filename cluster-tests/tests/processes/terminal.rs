@@ -9,7 +9,7 @@ use cluster_tests::cluster::Cluster;
 
 #[test]
 fn top_names_the_client_and_the_object_of_conflicts() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::steady();
     let [mut writer, mut loser] = [1, 2].map(|i| Client::connect(cluster.nodes[i].durus).unwrap());
     let from = loser.address().to_string();
     let root = [(0, record(0, b"\x80\x02cshop\nStock\n.", &[]))];

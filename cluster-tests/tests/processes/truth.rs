@@ -21,7 +21,7 @@ fn node_of(cluster: &Cluster, asked: usize, node: usize) -> Value {
 
 #[test]
 fn the_clients_of_a_proxy_are_counted_once() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::steady();
     let proxy = Proxy::start(&cluster, &[]);
     let mut client = Client::connect(proxy.address).unwrap();
     client.load(0).unwrap();
@@ -53,7 +53,7 @@ fn the_clients_of_a_proxy_are_counted_once() {
 
 #[test]
 fn the_lag_is_the_age_of_the_oldest_missing_commit() {
-    let mut cluster = Builder::default().prefer(0).start();
+    let mut cluster = Builder::default().steady().prefer(0).start();
     cluster
         .ctl(&["member", "set", "n3", "--role", "learner", "--force", "--reason", "test", "--wait"])
         .done();
@@ -76,7 +76,7 @@ fn the_lag_is_the_age_of_the_oldest_missing_commit() {
     assert_eq!(cluster.metric(0, "packmaster_learner_in_step{node=\"n3\"}"), Some(0));
     cluster.launch(2);
     cluster.wait_level();
-    assert_eq!(lag(&cluster), 0.0);
+    cluster.wait_for("n2 to see no lag", SOON_S, |cluster| (lag(cluster) == 0.0).then_some(()));
     cluster.finish();
 }
 

@@ -112,7 +112,9 @@ fn long_run_a_cluster_under_load_is_upgraded_and_downgraded() {
     }
     let mut status = Command::new(&old);
     status.args(["ctl", "status", "--check", "--node", &fixture.cluster.nodes[0].peer.to_string()]);
-    assert!(status.output().expect("run the old ctl").status.success());
+    fixture.cluster.wait_for("the old ctl to report a healthy cluster", 30, |_| {
+        status.output().expect("run the old ctl").status.success().then_some(())
+    });
     fixture.finish();
 }
 

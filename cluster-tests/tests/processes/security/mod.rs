@@ -86,7 +86,7 @@ fn told(heard: &Value) -> String {
 
 #[test]
 fn a_cluster_with_tls_works_and_refuses_everybody_else() {
-    let mut cluster = Builder::default().tls().start();
+    let mut cluster = Builder::default().steady().tls().start();
     let certs = Certificates::open(&cluster.dir().join("certs"));
     let mut load = Load::start(&cluster, false);
 
@@ -220,7 +220,7 @@ fn with_openssl(dir: &Path) {
 
 #[test]
 fn certificates_of_openssl_alone_are_accepted() {
-    let mut cluster = Builder::default().prepare();
+    let mut cluster = Builder::default().steady().prepare();
     let dir = cluster.dir().join("openssl");
     fs::create_dir(&dir).expect("make a directory");
     with_openssl(&dir);
@@ -288,7 +288,7 @@ pub fn lost_connections(cluster: &Cluster) -> usize {
 #[test]
 #[ignore = "the long run"]
 fn long_run_renewed_certificates_are_used_without_losing_a_connection() {
-    let cluster = Builder::default().tls().start();
+    let cluster = Builder::default().steady().tls().start();
     let load = Load::start(&cluster, true);
     let before = lost_connections(&cluster);
     typed(&cluster, "cp certs/node-n2/cert.pem old.pem");
@@ -445,7 +445,7 @@ fn long_run_the_authority_changes_node_by_node_while_clients_commit() {
 #[ignore = "the long run"]
 fn long_run_an_expired_member_keeps_its_connections() {
     permit::take();
-    let mut cluster = Builder::default().tls().start();
+    let mut cluster = Builder::default().steady().tls().start();
     let certs = Certificates::open(&cluster.dir().join("certs"));
     let slave = (cluster.master() + 1) % 3;
     let name = cluster.nodes[slave].name.clone();
