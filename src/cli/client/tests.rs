@@ -1,12 +1,14 @@
 use std::io::Write;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::*;
 use crate::client::fake_node::{FakeNode, closed_port, stuck_port};
 
-const SHORT: Duration = Duration::from_millis(400);
+/// A limit against hangs: no test waits for it to pass.
+const PATIENCE: Duration = Duration::from_secs(30);
 
 fn client(nodes: &[&str]) -> Client {
-    Client::new(nodes.iter().map(|&node| node.to_owned()).collect(), SHORT)
+    Client::new(nodes.iter().map(|&node| node.to_owned()).collect(), PATIENCE)
 }
 
 fn pause() -> Verb {
@@ -28,7 +30,7 @@ fn a_node_that_accepts_but_does_not_answer_is_skipped() {
     let node = FakeNode::start(|request| Some(FakeNode::done(request.id, "here")));
     let (stuck, also) = (stuck_port(), stuck_port());
     let nodes = vec![stuck.1, also.1, node.address.clone()];
-    let client = Client::new(nodes, Duration::from_secs(5));
+    let client = Client::new(nodes, PATIENCE);
     assert_eq!(client.change(pause()).unwrap().message, "here");
     let next_time = GreetingRace::new(&client, Instant::now()).waiting;
     assert_eq!(next_time[0], node.address, "the others are tried last");
@@ -61,7 +63,20 @@ fn other_nodes_are_asked_if_one_calls_the_cluster_unavailable() {
     // A slave that is cut off has the same epoch.
     let same_epoch = node(5, "healthy");
     assert_eq!(told(&[&stuck, &same_epoch]), (5, "healthy".into()));
-    assert_eq!(told(&[&same_epoch, &fine]), (5, "healthy".into()), "nobody else is asked");
+}
+
+#[test]
+fn nobody_else_is_asked_if_a_node_calls_the_cluster_healthy() {
+    let requests = Arc::new(AtomicUsize::new(0));
+    let [one, two] = [requests.clone(), requests.clone()].map(|requests| {
+        FakeNode::start(move |request| {
+            requests.fetch_add(1, Ordering::SeqCst);
+            let json = br#"{"epoch":5,"verdict":"healthy"}"#.to_vec();
+            Some(AdminReply { json: json.into(), ..FakeNode::done(request.id, "") })
+        })
+    });
+    assert_eq!(client(&[&one.address, &two.address]).status_raw().unwrap()["epoch"], 5);
+    assert_eq!(requests.load(Ordering::SeqCst), 1);
 }
 
 #[test]

@@ -293,7 +293,7 @@ mod tests {
                 _ => panic!("not asked for by pack"),
             })
         });
-        let client = Client::new(vec![node.address.clone()], Duration::from_secs(1));
+        let client = Client::new(vec![node.address.clone()], Duration::from_secs(30));
         (node, client)
     }
 
@@ -349,7 +349,9 @@ mod tests {
 
     #[test]
     fn without_answers_the_outcome_is_unknown() {
-        assert_eq!(wait(vec![view(1, 7, 10)]).unwrap_err().code(), 4);
+        let (_node, client) = cluster(vec![view(1, 7, 10)]);
+        let client = client.within(Duration::from_secs(1));
+        assert_eq!(run(&client, &Args { wait: true, cancel: false }).unwrap_err().code(), 4);
     }
 
     #[test]

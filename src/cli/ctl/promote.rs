@@ -196,7 +196,7 @@ mod tests {
                 _ => panic!("not asked for by promote"),
             })
         });
-        let client = Client::new(vec![node.address.clone()], Duration::from_secs(1));
+        let client = Client::new(vec![node.address.clone()], Duration::from_secs(30));
         (node, client)
     }
 
@@ -219,9 +219,8 @@ mod tests {
         assert_eq!(answer.json["clients_waited_ms"], 7.5);
     }
 
-    /// The target needs four requests to catch up, which takes much longer than the timeout of one; or it makes no
-    /// progress.
-    fn catching_up(comes: bool) -> Result<CtlOutput, Failure> {
+    /// The target has caught up at the sixth status request after the promote; or the promote is cancelled then.
+    fn catching_up(comes: bool, timeout: Duration) -> Result<CtlOutput, Failure> {
         let mut asked = None;
         let node = FakeNode::start(move |request| {
             let mut view = if asked > Some(4) && comes { view(2, 8) } else { view(1, 7) };
@@ -235,7 +234,6 @@ mod tests {
             }
             let heard = view.heard.get_mut(&NodeId(1)).unwrap();
             heard.beat.report_mut().promote = Some(promote);
-            std::thread::sleep(Duration::from_millis(100));
             Some(match request.verb.unwrap() {
                 Verb::Promote(_) => {
                     asked = Some(0);
@@ -249,18 +247,20 @@ mod tests {
                 _ => panic!("not asked for by promote"),
             })
         });
-        let client = Client::new(vec![node.address.clone()], Duration::from_millis(400));
+        let client = Client::new(vec![node.address.clone()], timeout);
         run(&client, &args("n2", false))
     }
 
     #[test]
     fn a_target_that_catches_up_is_waited_for_however_long_it_takes() {
-        assert!(catching_up(true).unwrap().text.starts_with("n2 is master (epoch 8)"));
+        // The pauses between the requests alone take longer than this timeout.
+        let answer = catching_up(true, POLL * 4).unwrap();
+        assert!(answer.text.starts_with("n2 is master (epoch 8)"));
     }
 
     #[test]
     fn a_cancelled_promote_is_a_failure_with_the_reason() {
-        let failure = catching_up(false).unwrap_err();
+        let failure = catching_up(false, Duration::from_secs(30)).unwrap_err();
         assert_eq!(failure.code(), 1);
         assert!(
             failure.to_string().starts_with("the promote was cancelled: n2 can't."),

@@ -271,7 +271,7 @@ mod tests {
     }
 
     fn verify(node: &FakeNode, name: Option<&str>) -> Result<CtlOutput, Failure> {
-        let client = Client::new(vec![node.address.clone()], Duration::from_secs(2));
+        let client = Client::new(vec![node.address.clone()], Duration::from_secs(30));
         run(&client, &Args { target: name.map(str::to_owned), wait: true })
     }
 

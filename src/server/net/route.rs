@@ -203,6 +203,7 @@ async fn attempt(address: SocketAddr) -> Result<(TcpStream, SocketAddr), Connect
 #[cfg(test)]
 mod tests {
     use std::net::TcpListener;
+    use std::task::{Context, Waker};
     use std::time::Instant;
 
     use super::*;
@@ -229,10 +230,24 @@ mod tests {
         let began = Instant::now();
         let (_, address) = first_of(vec![closed(), silent, good]).await.unwrap();
         assert_eq!(address, good);
-        assert!(began.elapsed() >= NEXT_AFTER && began.elapsed() < CONNECT_WITHIN);
+        assert!(began.elapsed() >= NEXT_AFTER);
         let failure = first_of(vec![silent, closed()]).await.unwrap_err();
         assert_eq!(failure, ConnectFailure::Other(format!("{silent} does not answer")));
         assert_eq!(first_of(vec![closed(), closed()]).await.unwrap_err(), ConnectFailure::Refused);
+    }
+
+    #[tokio::test]
+    async fn the_next_address_is_tried_before_the_previous_one_is_given_up() {
+        let (_listener, _held, silent) = silent();
+        let there = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut connecting = Box::pin(first_of(vec![silent, there.local_addr().unwrap()]));
+        let mut context = Context::from_waker(Waker::noop());
+        assert!(connecting.as_mut().poll(&mut context).is_pending());
+        sleep(NEXT_AFTER).await;
+        // This is the last poll, so no attempt can begin later.
+        assert!(connecting.as_mut().poll(&mut context).is_pending());
+        let accepted = timeout(Duration::from_secs(30), there.accept()).await;
+        accepted.expect("the second address is tried").unwrap();
     }
 
     #[tokio::test]

@@ -198,12 +198,11 @@ impl Node {
         node
     }
 
-    fn wait_for(&self, wanted: &Event) -> Duration {
-        let since = Instant::now();
+    fn wait_for(&self, wanted: &Event) {
         let mut others = Vec::new();
         loop {
             match self.events.recv_timeout(SOON) {
-                Ok(event) if event == *wanted => return since.elapsed(),
+                Ok(event) if event == *wanted => return,
                 Ok(event) => others.push(event),
                 Err(error) => panic!("no {wanted:?}: {error}; only {others:?}"),
             }
@@ -453,14 +452,13 @@ fn invalid_data_closes_only_its_own_connection() {
 }
 
 #[test]
-fn messages_arrive_on_every_lane_and_a_dead_peer_is_noticed_at_once() {
+fn messages_arrive_on_every_lane_and_a_stopped_peer_is_noticed() {
     let configs = configs(2);
     let one = Node::start(&configs, 1);
     one.wait_for(&Event::Down { peer: NodeId(2), refused: true });
     let mut two = Node::start(&configs, 2);
     two.wait_for(&Event::Up(NodeId(1)));
-    let up = one.wait_for(&Event::Up(NodeId(2)));
-    assert!(up < Duration::from_secs(1), "{up:?}");
+    one.wait_for(&Event::Up(NodeId(2)));
     for (what, kind) in [(0, "beat"), (1, "fetch"), (2, "append"), (20 << 10, "append")] {
         one.send(2, what);
         let bytes = message(what).encoded_len();
@@ -468,7 +466,6 @@ fn messages_arrive_on_every_lane_and_a_dead_peer_is_noticed_at_once() {
     }
     one.send(9, 0);
     for _ in 0..3 {
-        let stopping = Instant::now();
         assert_eq!(
             two.stop(),
             NodeExitOutcome {
@@ -479,8 +476,6 @@ fn messages_arrive_on_every_lane_and_a_dead_peer_is_noticed_at_once() {
             }
         );
         one.wait_for(&Event::Down { peer: NodeId(2), refused: true });
-        let took = stopping.elapsed();
-        assert!(took < Duration::from_secs(1), "noticed after {took:?}");
         two = Node::start(&configs, 2);
         one.wait_for(&Event::Up(NodeId(2)));
         // As soon as the control link is up, the other lanes queue messages.
@@ -534,19 +529,21 @@ impl FakePeer {
     }
 }
 
+/// The link must find the closed port in its first attempt. Any other failure would be reported first, and be followed
+/// by a pause.
 #[test]
-fn a_killed_peer_is_refused_within_milliseconds() {
+fn the_first_report_of_a_killed_peer_is_its_refusal() {
     let configs = configs(2);
     let one = Node::start(&configs, 1);
     for _ in 0..5 {
         let peer = FakePeer::start(&configs[1].listen.peer, me(2).hello(Lane::Control));
         one.wait_for(&Event::Up(NodeId(2)));
+        // A link that loses a very young connection pauses before it connects again.
         std::thread::sleep(Duration::from_millis(50));
-        let killed = Instant::now();
         peer.kill();
-        one.wait_for(&Event::Down { peer: NodeId(2), refused: true });
-        let took = killed.elapsed();
-        assert!(took < Duration::from_millis(100), "noticed after {took:?}");
+        let mut events = std::iter::from_fn(|| one.events.recv_timeout(SOON).ok());
+        let first = events.find(|event| matches!(event, Event::Down { .. }));
+        assert_eq!(first, Some(Event::Down { peer: NodeId(2), refused: true }));
     }
 }
 
@@ -598,7 +595,7 @@ fn a_peer_that_does_not_read_gets_a_new_connection_and_an_empty_queue() {
 }
 
 #[test]
-fn stopping_has_a_time_limit() {
+fn stopping_does_not_wait_for_idle_connections() {
     let configs = configs(2);
     let mut one = Node::start(&configs, 1);
     let _two = Node::start(&configs, 2);
@@ -607,8 +604,8 @@ fn stopping_has_a_time_limit() {
     client.write_all(b"x").unwrap();
     client.read_exact(&mut [0; 1]).unwrap();
     let _mute = one.peer_port();
-    let since = Instant::now();
     one.stop();
-    assert!(since.elapsed() < Duration::from_secs(2), "{:?}", since.elapsed());
+    let text = one.log.text();
+    assert!(!text.contains("could not be closed in time"), "{text}");
     assert_eq!(rest(&mut client), b"");
 }

@@ -125,8 +125,11 @@ mod tests {
         let began = Instant::now();
         assert_eq!(syncs.wait(), READS_BESIDE_COMMITS);
         assert!(began.elapsed() >= WAIT_MAX, "it has waited for {:?}", began.elapsed());
+        let ending = Instant::now();
         syncs.end();
-        assert_eq!(syncs.wait(), READS_BESIDE_COMMITS, "the next commit comes in a moment");
+        // If this thread stalls here, the disk is rightly taken for quiet.
+        let is_limited = syncs.wait() == READS_BESIDE_COMMITS;
+        assert!(is_limited || ending.elapsed() >= QUIET, "the next commit comes in a moment");
         std::thread::sleep(2 * QUIET);
         assert_eq!(syncs.wait(), READS_ALONE);
     }

@@ -337,6 +337,7 @@ pub use self::JobThreads as Jobs;
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Mutex;
     use std::sync::atomic::AtomicUsize;
 
     use bytes::Bytes;
@@ -412,8 +413,9 @@ mod tests {
         assert!(!posix.exists("fine").unwrap());
     }
 
-    /// A file with slow syncs, which it counts.
+    /// A file that counts its syncs. None ends while the test holds `gate`.
     struct SlowFile {
+        gate: Mutex<()>,
         syncs: AtomicUsize,
         file: Arc<dyn DiskFile>,
     }
@@ -424,7 +426,7 @@ mod tests {
         }
 
         fn on_sync(&self) -> Result<(), DiskError> {
-            std::thread::sleep(Duration::from_millis(100));
+            let _open = self.gate.lock().unwrap();
             self.syncs.fetch_add(1, Ordering::SeqCst);
             Ok(())
         }
@@ -437,13 +439,16 @@ mod tests {
         let posix = Arc::new(PosixDisk::new(dir.path()));
         let worker = disk(posix, to_core, Default::default()).unwrap();
         let file = Arc::new(SlowFile {
+            gate: Mutex::default(),
             syncs: Default::default(),
             file: MemDisk::new().create("slow").unwrap(),
         });
+        let closed = file.gate.lock().unwrap();
         for n in 0..50 {
             let bytes = Bytes::from_static(b"x");
             worker.give(vec![(n, DiskTask::Append { file: file.clone(), offset: n, bytes })]);
         }
+        drop(closed);
         assert!(collect(&mut inputs, 50).iter().all(|(_, fine)| *fine));
         assert_eq!(file.len().unwrap(), 50);
         let syncs = file.syncs.load(Ordering::SeqCst);

@@ -447,9 +447,15 @@ mod tests {
 
     #[test]
     fn processes_that_do_not_stop_are_killed() {
-        let stubborn = process("trap '' TERM; while :; do sleep 0.1; done");
+        let dir = tempfile::tempdir().unwrap();
+        let trapped = dir.path().join("trapped");
+        let script = format!("trap '' TERM; : >{trapped:?}; while :; do sleep 0.1; done");
+        let mut stubborn = process(&script);
         let docile = process("exec sleep 100");
-        std::thread::sleep(Duration::from_millis(100));
+        while !trapped.exists() {
+            assert!(stubborn.is_alive());
+            std::thread::sleep(Duration::from_millis(5));
+        }
         let mut nodes = [stubborn, docile];
         stop_all(&mut nodes, Duration::from_millis(300), || false);
         let signals = nodes.map(|mut node| node.child.wait().unwrap().signal());

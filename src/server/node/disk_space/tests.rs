@@ -68,12 +68,16 @@ fn the_start_waits_for_the_recorded_space() {
     // The call never returns, as expected, so it runs in another thread.
     let lines = Lines::default();
     let log = lines.logger();
-    std::thread::spawn(move || when_there_is_space(&config, &log, || Ok::<_, Fails>(())));
-    std::thread::sleep(Duration::from_millis(1500));
+    let waiting =
+        std::thread::spawn(move || when_there_is_space(&config, &log, || Ok::<_, Fails>(())));
+    let needed = format!("{} bytes are needed", (1u64 << 60) + disk_space::START_BYTES);
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while !lines.text().contains(&needed) {
+        assert!(!waiting.is_finished() && Instant::now() < deadline, "{}", lines.text());
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    // Leaves time for a wrong start at the next look. The test also passes if that look comes later.
+    std::thread::sleep(POLL_EVERY * 3 / 2);
     let text = lines.text();
-    assert!(
-        text.contains(&format!("{} bytes are needed", (1u64 << 60) + disk_space::START_BYTES)),
-        "{text}"
-    );
     assert!(!text.contains("there is free space: starting"), "{text}");
 }
