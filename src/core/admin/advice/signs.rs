@@ -74,9 +74,12 @@ fn stalled_node(view: &ClusterView, stalled: &[[NodeId; 2]]) -> Option<Advice> {
 fn endless_pack(view: &ClusterView) -> Option<Advice> {
     let count = Some(view.pack_interruptions()).filter(|count| *count >= INTERRUPTIONS_ALARMING)?;
     let name = view.name(view.own);
+    // A pause of the whole cluster would also hold back the election with which a pack ends.
+    let master = view.open_master().map_or_else(|| "MASTER".to_owned(), |id| view.name(id));
     let why = format!(
         "the pack cannot finish: elections have interrupted it {count} times. The log shows why. Fix that cause, or \
-         raise pack.rate so that the pack takes less time, or run `packmaster ctl pause` until it has finished"
+         raise pack.rate so that the pack takes less time, or keep the master with `packmaster ctl pause {master}` \
+         until the pack has finished"
     );
     Some(Advice::ReadLog { name, why })
 }
