@@ -128,7 +128,7 @@ fn cluster(status: &Status, out: &mut Exposition) {
         "commits_wait_seconds", "How long commits have waited for every voter." => now.waits_ms as f64 / 1000.0;
         "lost_transactions_total", "Upper bound for all acknowledged transactions lost so far."
             => now.lost_transactions;
-        "held_back_bytes", "Older generations that are kept only for members that are behind."
+        "held_back_bytes", "Most bytes that any node keeps only for lagging members or the archive."
             => status.held_back.as_ref().map_or(0, |held| held.bytes);
         "decisions_total", "Number of decisions made so far." => status.decisions;
     }
