@@ -18,7 +18,8 @@ use std::time::{Duration, Instant};
 pub use builder::Builder;
 use packmaster::ctl::client::Client;
 use packmaster::security::{Authority, Credentials, DAY, PemFilePaths, Role};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::io::retry_on_intr;
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use serde::Deserialize;
 use tempfile::TempDir;
 
@@ -306,6 +307,10 @@ impl Cluster {
     pub fn stop(&mut self, i: usize) {
         self.nodes[i].signal(Signal::STOP);
         self.nodes[i].frozen = true;
+        // On a busy machine, its threads can run on for a while after the signal was sent.
+        let pid = self.nodes[i].pid().expect("the node has just got a signal");
+        let until = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        retry_on_intr(|| waitid(WaitId::Pid(pid), until)).expect("wait until a node has stopped");
     }
 
     /// Lets a frozen node continue, with SIGCONT.
