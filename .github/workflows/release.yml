@@ -1,0 +1,40 @@
+# Builds the files of a release from a tag, and keeps them as artifacts of the run. It publishes nothing.
+name: Release files
+
+on:
+  push:
+    tags: ["v*"]
+
+permissions:
+  contents: read
+
+jobs:
+  build:
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { architecture: x86_64, runner: ubuntu-24.04 }
+          - { architecture: aarch64, runner: ubuntu-24.04-arm }
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - name: Compare the tag with the version
+        run: |
+          version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
+          [ "$GITHUB_REF_NAME" = "v$version" ] || { echo "Cargo.toml has the version $version" >&2; exit 1; }
+      - name: Install the Rust version of Cargo.toml
+        run: |
+          version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
+          rustup toolchain install "$version" --profile minimal
+          rustup default "$version"
+      - run: deploy/release "$RUNNER_TEMP/files"
+      - run: .ci/installs "$RUNNER_TEMP/files" wheel
+      - uses: actions/upload-artifact@v4
+        with:
+          name: packmaster-${{ matrix.architecture }}
+          path: ${{ runner.temp }}/files
+          if-no-files-found: error
