@@ -105,6 +105,11 @@ impl EnrolmentService {
         self.is_private.load(Ordering::SeqCst)
     }
 
+    /// Whether the process at `peer` has announced itself as this member while the member answered elsewhere.
+    pub(in crate::node) fn is_copy(&self, member: u64, peer: &str) -> bool {
+        lock(&self.copies).contains(&(member, peer.to_owned()))
+    }
+
     pub(in crate::node) fn moved_to(&self) -> Option<String> {
         lock(&self.moved_to).clone()
     }

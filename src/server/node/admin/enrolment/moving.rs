@@ -85,11 +85,10 @@ pub(super) async fn call_back(
         return Ok(Reply::default());
     };
     // A copy of a member's directory that has run beside the member must not take its place when that restarts.
-    let process = (node.id, peer.clone());
     if node.answering && !is_joining {
-        lock(&this.copies).insert(process.clone());
+        lock(&this.copies).insert((node.id, peer.clone()));
     }
-    if node.answering || lock(&this.copies).contains(&process) {
+    if node.answering || this.is_copy(node.id, &peer) {
         if !is_joining {
             warn!(this.log, "a copy of a member has announced itself, and is ignored. If the member has moved there, \
                 use `packmaster ctl member set --peer`"; "member" => &node.name, "address" => &peer);

@@ -80,6 +80,10 @@ pub(super) fn turned_away(
     if judged.stranger
         && let Some(said) = moved
     {
+        // A copy of the member's directory has its certificate too, and its first hello may come after the member
+        // stops.
+        let is_copy = port.gateway.enrolment().is_some_and(|own| own.is_copy(node.0, &said.peer));
+        let certified = certified && !is_copy;
         port.to_core.put(Input::Moved { node, disk, peer: said.peer.clone(), certified });
     } else if judged.stranger && !hello.moved && !port.me.tokens.may_wait_for_dns(node, address) {
         let what = format!(
