@@ -11,7 +11,7 @@ use packmaster::{config, ctl, node, proxy, security, tools};
 /// A highly available storage server for Durus
 #[derive(Debug, Parser)]
 #[command(
-    version,
+    version = packmaster_server::system::VERSION_AND_PROFILE,
     after_help = "The guides are in /usr/share/doc/packmaster/guides, and in deploy/guides of the source.\n\
                   Examples: packmaster serve --file site.durus\n  packmaster status   # in another terminal"
 )]

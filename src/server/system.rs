@@ -11,6 +11,12 @@ use std::time::UNIX_EPOCH;
 use nix::unistd::User;
 use packmaster_core::storage::DiskError;
 
+/// The cargo profile of this build: `debug`, `release` or `dist`.
+pub const BUILD_PROFILE: &str = env!("PACKMASTER_PROFILE");
+/// What `--version` prints after the name of the program.
+pub const VERSION_AND_PROFILE: &str =
+    concat!(env!("CARGO_PKG_VERSION"), " (", env!("PACKMASTER_PROFILE"), ")");
+
 /// Locks a mutex, ignoring poisoning. For values that stay valid after a panic, such as the log, which must still work.
 pub fn lock<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)

@@ -53,4 +53,4 @@ def test_python_runs_the_program_of_the_same_version():
     from importlib.metadata import version
 
     printed = subprocess.check_output([sys.executable, "-m", "packmaster", "--version"], text=True)
-    assert printed.split() == ["packmaster", version("packmaster")]
+    assert printed.split()[:2] == ["packmaster", version("packmaster")]

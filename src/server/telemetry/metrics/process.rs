@@ -5,6 +5,7 @@ use std::fs;
 use rustix::process::{Resource, getrlimit};
 
 use super::Exposition;
+use crate::system::BUILD_PROFILE;
 
 /// The unit of times in /proc, which is part of Linux's interface.
 const TICKS_PER_S: f64 = 100.0;
@@ -15,9 +16,8 @@ pub(crate) fn put(started_wall_us: u64, out: &mut Exposition) {
         "packmaster_build_info",
         "The version and the build of packmaster; the value is always 1.",
     );
-    let profile = if cfg!(debug_assertions) { "debug" } else { "release" };
     let (version, arch) = (env!("CARGO_PKG_VERSION"), std::env::consts::ARCH);
-    out.sample(&[("version", version), ("profile", profile), ("arch", arch)], 1.0);
+    out.sample(&[("version", version), ("profile", BUILD_PROFILE), ("arch", arch)], 1.0);
 
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let number = |key: &str| -> Option<f64> {
