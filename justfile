@@ -32,7 +32,7 @@ soak hours="1":
 
 # a cluster of three nodes on this machine
 playground *options:
-    cargo run --release -- playground {{options}}
+    cargo run -- playground {{options}}
 
 # a benchmark; without a name, their list
 bench *words:

@@ -54,6 +54,9 @@ fn list(nodes: &[(&NodePlan, u32)], status: &Status) -> String {
             plan.data.display()
         ));
     }
+    if cfg!(debug_assertions) {
+        out.push_str("\nThis is a debug build, which is not for measurements. For those, build with --release.\n");
+    }
     out
 }
 
