@@ -254,7 +254,7 @@ def mistakes(life):
     life.sh(host, serve)
     root(host, 'systemctl start user@1000')
     config = root(host, 'cat /srv/other.packmaster/packmaster.toml')
-    assert 'run this as root' in life.fails(host, 'packmaster serve --file /srv/other.durus --service')
+    assert 'run this command as root' in life.fails(host, 'packmaster serve --file /srv/other.durus --service')
     assert root(host, 'cat /srv/other.packmaster/packmaster.toml') == config
     life.sh(host, 'mkdir /srv/copy && cp -a /srv/other.* /srv/copy 2>/dev/null || true')
     assert 'Two copies' in life.fails(host, serve.replace('/srv/', '/srv/copy/'))

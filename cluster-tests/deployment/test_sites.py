@@ -185,7 +185,7 @@ def rescue(sites):
     wait_for('the second site to miss the master', lambda: all(not sites.status(name)['master'] for name in SECOND))
     text = sites.type(show)
     print(text)
-    best, advised = re.search(r'(n\d) has most', text)[1], re.search(r'next: (.*)', text)[1]
+    best, advised = re.search(r'(n\d) has the most data', text)[1], re.search(r'next: (.*)', text)[1]
     stated = re.search(rf'(?m)^ {best} +\d+ +\d+ +\d+ +(\S+)', text)[1]
     assert advised in apply, advised
     theirs, ours = (sites.file(name).read_bytes() for name in (max(FIRST, key=lambda it: sites.file(it).stat().st_size), best))
