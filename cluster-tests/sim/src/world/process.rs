@@ -103,8 +103,12 @@ impl World {
             fetch_bytes: if self.short_pieces { 400 } else { 1 << 20 },
             // This limit is in proportion to the speeds of the network links.
             sent_again_bytes_max: self.sent_again_bytes_max(),
-            // With `Options::cuts`, a pack must finish under load. With steps of `block_bytes` it would never catch up.
-            follow_bytes: if self.options.cuts { 4 << 10 } else { self.block_bytes },
+            // These runs demand that a pack finishes under load. With steps of `block_bytes` it would never catch up.
+            follow_bytes: if self.options.cuts || self.options.common_rot {
+                4 << 10
+            } else {
+                self.block_bytes
+            },
             index_bytes_min: if self.options.indexes { 2 << 10 } else { u64::MAX },
             index_every_ms: 300,
             record_cache_bytes: self.record_cache_bytes,

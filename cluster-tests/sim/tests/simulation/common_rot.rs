@@ -17,7 +17,7 @@ fn common_rot_on_three_nodes_is_packed_away_unless_it_is_live(length: Length) {
         "master cut off beside common rot",
         "a node catches up past common rot",
     ];
-    length.all_happen(&Options::with_common_rot(), 14, &wanted);
+    length.all_happen(&Options::with_common_rot(), 22, &wanted);
 }
 
 fn common_rot_beside_a_witness_is_packed_away_unless_it_is_live(length: Length) {
