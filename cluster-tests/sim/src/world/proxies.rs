@@ -440,8 +440,9 @@ impl World {
             () if is(CloseReason::Revoked) && got_root_oid || reason.contains("oid 0 is held") => {
                 "proxy's client lost the race for the root"
             }
+            // The master finds its oids with the false session: at the next commit, or when the proxy registers again.
             () if self.false_sessions.contains(&conn)
-                && reason.contains("is held by another session") =>
+                && (reason.contains("is held by another session") || is(CloseReason::Revoked)) =>
             {
                 "proxy's commit was forged with a possible session"
             }
