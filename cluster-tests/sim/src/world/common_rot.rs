@@ -272,7 +272,7 @@ impl World {
     }
 
     /// Requests the node's status. Returns JSON null if the node does not answer.
-    fn asked_status(&mut self, node: usize) -> Value {
+    pub(super) fn asked_status(&mut self, node: usize) -> Value {
         let request = self.ask(node, Verb::Status(Status {}));
         let reply = |world: &World| world.last_reply.clone().filter(|reply| reply.id == request);
         self.until(self.now + 1_000_000, |world| reply(world).is_some());
@@ -291,11 +291,19 @@ impl World {
     }
 
     /// Runs until `is_done`, which is polled ten times a second. Panics with the node's status on a timeout.
-    fn poll_or_fail(&mut self, violated: &str, mut is_done: impl FnMut(&mut World) -> bool) {
+    pub(super) fn poll_or_fail(
+        &mut self,
+        violated: &str,
+        mut is_done: impl FnMut(&mut World) -> bool,
+    ) {
         let end = self.now + WITHIN_US + self.backlog_us();
         while !is_done(self) {
             if self.now >= end {
-                let status = self.asked_status(self.running_data_nodes()[0]);
+                let status = self
+                    .running_data_nodes()
+                    .first()
+                    .map(|node| self.asked_status(*node))
+                    .unwrap_or_default();
                 panic!(
                     "violated {violated}; {} {};{}",
                     status["summary"],

@@ -240,6 +240,12 @@ impl World {
         if !self.soundness.is_enough {
             return;
         }
+        if self.hosts.len() == 1 {
+            // A single node sends no heartbeats, so only its status shows that it serves.
+            return self.poll_or_fail("SoundIsEnough: the only node does not serve", |world| {
+                world.hosts[0].process.is_some() && world.asked_status(0)["master"].is_string()
+            });
+        }
         let end = self.now + RESTORED_WITHIN_US + self.backlog_us();
         assert!(
             self.until(end, has_master),

@@ -29,7 +29,8 @@ fn damaged_files_beside_a_witness_restore_each_other(length: Length) {
 
 fn damaged_files_of_a_single_node_are_restored_or_kept(length: Length) {
     let options = Options { nodes: 1, clients: 2, ..Options::with_all_damaged() };
-    length.all_happen(&options, 30, &[SOUND, RESTORED, SAYS_WHY]);
+    // Without a second file, only about one seed in ten has damage that can be repaired.
+    length.all_happen(&options, 120, &[SOUND, RESTORED, SAYS_WHY]);
 }
 
 fn damaged_files_of_the_only_voter_are_restored_or_named(length: Length) {
