@@ -17,7 +17,7 @@ use crate::support::turns::{paired, print_head};
 use crate::support::{Options, TEXT};
 
 /// The number of generated objects in a megabyte.
-const OBJECTS_PER_MB: u64 = 3667;
+pub const OBJECTS_PER_MB: u64 = 3667;
 
 pub fn run(options: &Options) {
     let (rounds, mb) = (options.rounds(7), options.mb.unwrap_or(1000));

@@ -4,6 +4,7 @@
 mod application;
 mod archive;
 mod backup;
+mod bulk_work;
 mod calm;
 mod clients;
 mod cold;
@@ -31,10 +32,11 @@ use support::Options;
 /// A name, what the bench measures, its parts, and its function.
 type Bench = (&'static str, &'static str, &'static [&'static str], fn(&Options));
 
-const BENCHES: [Bench; 21] = [
+const BENCHES: [Bench; 22] = [
     ("application", "what a Python application feels", application::PARTS, application::run),
     ("archive", "a restore from a distant S3", &[], archive::run),
     ("backup", "a backup, beside cp, sync and sha1sum", &[], backup::run),
+    ("bulk_work", "backup, encryption and TLS, beside the build in --old", &[], bulk_work::run),
     ("calm", "needless elections", calm::PARTS, calm::run),
     ("clients", "loads and commits, beside ceilings and stock Durus", clients::PARTS, clients::run),
     ("cold", "commits beside loads from the disk", &[], cold::run),

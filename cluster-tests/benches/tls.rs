@@ -92,7 +92,7 @@ fn in_storm(cluster: &Cluster, measure: impl FnOnce() -> f64) -> f64 {
     figure
 }
 
-fn begin_handshake(to: SocketAddr, hello: &[u8]) {
+pub fn begin_handshake(to: SocketAddr, hello: &[u8]) {
     let mut stream = TcpStream::connect(to).expect("connect");
     stream.write_all(hello).expect("send a ClientHello");
     let mut first = [0];
@@ -101,7 +101,7 @@ fn begin_handshake(to: SocketAddr, hello: &[u8]) {
 }
 
 /// What `ctl` sends first.
-fn client_hello(cluster: &Cluster) -> Vec<u8> {
+pub fn client_hello(cluster: &Cluster) -> Vec<u8> {
     let credentials = Credentials::load(cluster.certificate.as_deref()).expect("a certificate");
     let listener = TcpListener::bind("127.0.0.1:0").expect("listen");
     let stream = TcpStream::connect(listener.local_addr().expect("an address")).expect("connect");
