@@ -204,10 +204,7 @@ pub struct PassedOverCandidate {
 pub use self::{
     CorruptionStatus as RotStatus, DamageExaminationStatus as Content,
     ElectionPhaseStatus as Phase, MissingFilesStatus as FilesStatus,
-    NodeAnomalyStatus as Disbelieved, NodePackProgress as PackNode,
-    RunningRebaseStatus as RebaseNow, VerifiedPosition as Verified,
+    NodeAnomalyStatus as Disbelieved, NodePackProgress as PackNode, PassedOverCandidate as Loser,
+    RunningRebaseStatus as RebaseNow, SupportedVersions as Formats, UnrepairedBlocks as Unrepaired,
+    VerifiedPosition as Verified,
 };
-
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::PassedOverCandidate as Loser;

@@ -198,10 +198,6 @@ impl ContiguousWriteBuffer<'_> {
     }
 }
 
-// The name under which 0.3.0 exported it.
+// The names under which 0.3.0 exported these.
 #[doc(hidden)]
-pub use self::BaseLayout as Laid;
-
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::ObjectLocations as Objects;
+pub use self::{BaseLayout as Laid, ObjectLocations as Objects};

@@ -315,17 +315,11 @@ fn between(from: u32, to: u32, part: u64, whole: u64) -> u32 {
 // The names under which 0.3.0 exported these.
 #[doc(hidden)]
 pub use self::{
-    BlockVerdict as Judged, BlockVerifier as Judge, BuildBaseJob as Build, JobRateLimiter as Pace,
-    MarkJob as Mark, MarkResult as Marked, RestoreBuildParams as Past,
+    BaseBlockHashes as Blocks, BlockVerdict as Judged, BlockVerifier as Judge,
+    BuildBaseJob as Build, FinishedBase as Built, HashCheckPlan as Proof, JobRateLimiter as Pace,
+    JobRateLimits as Rates, JobStepResult as Step, MarkJob as Mark, MarkResult as Marked,
+    RestoreBuildParams as Past,
 };
-
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::BaseBlockHashes as Blocks;
-
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{FinishedBase as Built, JobRateLimits as Rates, JobStepResult as Step};
 
 #[cfg(test)]
 mod tests;

@@ -206,10 +206,6 @@ fn end_frame(tape: &mut ReplayLog, at: usize) {
     tape.bytes[at..at + 4].copy_from_slice(&len.to_be_bytes());
 }
 
-// The name under which 0.3.0 exported it.
+// The names under which 0.3.0 exported these.
 #[doc(hidden)]
-pub use self::StepDescription as Shown;
-
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::RecordingHeader as Head;
+pub use self::{RecordingHeader as Head, StepDescription as Shown};

@@ -195,18 +195,9 @@ pub mod testing;
 pub use self::{
     DamageReportingError as Doubtful, FileChainVerifier as Verify, IncrementalSha1 as Hashing,
     IndexWriter as Indexing, NewlySavedIndex as Written, OffsetMapLayout as MapShape,
-    OpenedShelf as Opened, ScanItem as Found, ScanResumePoint as Reached,
-    ScanStepResult as Progress, TransactionKind as Kind, TxBuilder as Building,
-    TxRecordLocation as RecordAt, find_flipped_bit as turned_bit, reconstruct as restore,
-};
-
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{SavedIndexExtent as SavedIndex, SlotValueGenerator as Stitch};
-
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{
-    ScanResult as End, TornTail as Torn, UncachedReadRequest as Prefetch,
-    UncachedReadResult as Prefetched,
+    OpenedShelf as Opened, SavedIndexExtent as SavedIndex, ScanItem as Found, ScanResult as End,
+    ScanResumePoint as Reached, ScanStepResult as Progress, SlotValueGenerator as Stitch,
+    TornTail as Torn, TransactionKind as Kind, TransactionSpan as Span, TxBuilder as Building,
+    TxRecordLocation as RecordAt, UncachedReadRequest as Prefetch,
+    UncachedReadResult as Prefetched, find_flipped_bit as turned_bit, reconstruct as restore,
 };

@@ -139,9 +139,9 @@ fn origin(orphan: &str) -> Option<(&str, u64)> {
     Some((file, offset.parse().ok()?))
 }
 
-// The name under which 0.3.0 exported it.
+// The names under which 0.3.0 exported these.
 #[doc(hidden)]
-pub use self::SetAsideFile as Kept;
+pub use self::{SetAsideFile as Kept, SetAsidePiece as Piece};
 
 #[cfg(test)]
 mod tests {

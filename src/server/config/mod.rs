@@ -233,10 +233,7 @@ impl Member {
 // The names under which 0.3.0 exported these.
 #[doc(hidden)]
 pub use self::{
-    CtlSocketConfig as HostSocket, HostConfigProblem as Finding, HostSystemFiles as Host,
-    HttpAccessRules as Http, OutputFormat as Output, UnixSocketPermissions as UnixSockets,
+    AllowedNetworksByPort as Allow, CtlSocketConfig as HostSocket, DurationValue as Span,
+    HostConfigProblem as Finding, HostSystemFiles as Host, HttpAccessRules as Http,
+    OutputFormat as Output, UnixSocketPermissions as UnixSockets,
 };
-
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{AllowedNetworksByPort as Allow, DurationValue as Span};

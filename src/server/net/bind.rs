@@ -251,8 +251,4 @@ impl AsFd for ClientSocket {
 
 // The names under which 0.3.0 exported these.
 #[doc(hidden)]
-pub use self::{AcceptedStream as Accepted, BoundDurusListener as Bound};
-
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::ClientSocket as Stream;
+pub use self::{AcceptedStream as Accepted, BoundDurusListener as Bound, ClientSocket as Stream};

@@ -74,17 +74,8 @@ impl SecurityError {
 // The names under which 0.3.0 exported these.
 #[doc(hidden)]
 pub use self::{
-    LoadedTlsCredentials as Keys, NewCertificate as Made, Principal as Shown,
-    ReloadableTlsCredentials as KeysInUse,
-};
-
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{
-    AdminCertSymlinks as Published, CertFilesStamp as Stamp, PemFilePaths as Files,
+    AcceptedCallerKind as Callers, AdminCertSymlinks as Published, CertFilesStamp as Stamp,
+    LoadedTlsCredentials as Keys, MaybeTlsStream as Socket, NewCertificate as Made,
+    PemFilePaths as Files, Principal as Shown, ReloadableTlsCredentials as KeysInUse,
     TlsRecordCodec as Records, TransportSecurity as Guard,
 };
-
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{AcceptedCallerKind as Callers, MaybeTlsStream as Socket};

@@ -283,11 +283,7 @@ impl Drain for Writer {
 
 // The names under which 0.3.0 exported these.
 #[doc(hidden)]
-pub use self::{LogReopenTrigger as Reopen, LogThrottle as Seldom};
-
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::SharedLogState as Control;
+pub use self::{LogReopenTrigger as Reopen, LogThrottle as Seldom, SharedLogState as Control};
 
 #[cfg(test)]
 mod tests {

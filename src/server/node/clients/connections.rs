@@ -527,12 +527,9 @@ impl WriteHalf<'_> {
 // The names under which 0.3.0 exported these.
 #[doc(hidden)]
 pub use self::{
-    ClientConnectionTable as Clients, CloseCause as Closing, SharedClientState as DurusPort,
+    ClientConnectionTable as Clients, CloseCause as Closing, ReplyBatcher as Replies,
+    SharedClientState as DurusPort,
 };
-
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::ReplyBatcher as Replies;
 
 #[cfg(test)]
 mod tests {

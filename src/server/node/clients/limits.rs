@@ -144,11 +144,7 @@ fn files_allowed() -> Option<(u64, u64)> {
 
 // The names under which 0.3.0 exported these.
 #[doc(hidden)]
-pub use self::{ClientConnectionQuota as Quota, LogThrottle as Seldom};
-
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::LimitHitCounters as Limits;
+pub use self::{ClientConnectionQuota as Quota, LimitHitCounters as Limits, LogThrottle as Seldom};
 
 #[cfg(test)]
 mod tests {

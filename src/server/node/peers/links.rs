@@ -508,13 +508,9 @@ async fn refused(gate: &SharedLinkState, route: &PeerConnector) {
     }
 }
 
-// The name under which 0.3.0 exported it.
+// The names under which 0.3.0 exported these.
 #[doc(hidden)]
-pub use self::InboundPeerNotifier as Bells;
-
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::SharedLinkContext as Wiring;
+pub use self::{InboundPeerNotifier as Bells, SharedLinkContext as Wiring};
 
 #[cfg(test)]
 mod tests;

@@ -373,8 +373,6 @@ async fn greet(
 
 // The names under which 0.3.0 exported these.
 #[doc(hidden)]
-pub use self::{LatestConnections as Current, PeerPortContext as PeerPort};
-
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::RefusalLogThrottles as Refusals;
+pub use self::{
+    LatestConnections as Current, PeerPortContext as PeerPort, RefusalLogThrottles as Refusals,
+};

@@ -148,13 +148,9 @@ impl Levels {
     }
 }
 
-// The name under which 0.3.0 exported it.
+// The names under which 0.3.0 exported these.
 #[doc(hidden)]
-pub use self::RaisedLevel as Raised;
-
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::UnknownLogNameError as Unknown;
+pub use self::{RaisedLevel as Raised, UnknownLogNameError as Unknown};
 
 #[cfg(test)]
 mod tests {
