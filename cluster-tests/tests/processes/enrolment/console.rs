@@ -2,9 +2,9 @@
 
 use super::hosts::{APP, Hosts, SERVE};
 
-/// Runs `line` with a pseudo-terminal as its standard output and standard error.
+/// Runs `line` with a pseudo-terminal as its standard output and standard error. It is killed with its parent.
 fn in_terminal(line: &str) -> String {
-    format!("python -c 'import pty, sys; pty.spawn(sys.argv[1:])' {line}")
+    format!("python -c 'import pty, sys; pty.spawn(sys.argv[1:])' setpriv --pdeathsig KILL {line}")
 }
 
 #[test]
