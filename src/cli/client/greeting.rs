@@ -153,7 +153,8 @@ pub(crate) fn greet(
                 return Err(GreetingError::Failed(why.to_string()));
             }
             Err(why) => {
-                let why = other_port::recognise(node, &address).unwrap_or_else(|| why.to_string());
+                let why = other_port::recognise(node, &address, other_port::PATIENCE)
+                    .unwrap_or_else(|| why.to_string());
                 return Err(GreetingError::Failed(why));
             }
         }

@@ -48,6 +48,8 @@ const UNAVAILABLE: &str = "unavailable";
 pub struct Client {
     nodes: Vec<String>,
     timeout: Duration,
+    /// `OTHERS_MAX`, except in tests, which must not depend on speed.
+    others_max: Duration,
     /// Who sends the requests, for nodes without TLS. Other nodes take the name from the certificate.
     asked_by: String,
     credentials: Credentials,
@@ -78,7 +80,8 @@ impl Client {
     /// `nodes` are peer addresses, HOST:PORT. `timeout` is for one request with all its attempts.
     pub fn new(nodes: Vec<String>, timeout: Duration) -> Client {
         let (asked_by, credentials) = (whoami(), Credentials::default());
-        Client { nodes, timeout, asked_by, credentials, relay: None, slow: Arc::default() }
+        let (others_max, slow) = (OTHERS_MAX, Arc::default());
+        Client { nodes, timeout, others_max, asked_by, credentials, relay: None, slow }
     }
 
     pub fn with(self, credentials: Credentials) -> Client {
@@ -229,7 +232,7 @@ impl Client {
         while let Ok(answer) = answered.recv_timeout(left(until)) {
             if let Ok(answer) = answer {
                 told.push(answer);
-                until = until.min(Instant::now() + OTHERS_MAX);
+                until = until.min(Instant::now() + self.others_max);
             }
         }
         told

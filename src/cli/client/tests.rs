@@ -8,7 +8,8 @@ use crate::client::fake_node::{FakeNode, closed_port, stuck_port};
 const PATIENCE: Duration = Duration::from_secs(30);
 
 fn client(nodes: &[&str]) -> Client {
-    Client::new(nodes.iter().map(|&node| node.to_owned()).collect(), PATIENCE)
+    let nodes = nodes.iter().map(|&node| node.to_owned()).collect();
+    Client { others_max: PATIENCE, ..Client::new(nodes, PATIENCE) }
 }
 
 fn pause() -> Verb {
