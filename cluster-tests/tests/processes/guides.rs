@@ -278,6 +278,18 @@ fn the_first_five_minutes() {
         machines.wait_for_three_nodes();
         machines.type_in(line);
     }
+    // Every way to install runs this test, and checks the profile that the version names.
+    let version = machines.type_in("packmaster --version");
+    let profile = version.split(['(', ')']).nth(1).expect("a profile in parentheses");
+    let metrics = machines.type_in(&python(
+        "from urllib.request import ProxyHandler, build_opener\n\
+         print(build_opener(ProxyHandler({})).open('http://127.0.0.1:4972/metrics').read().decode())",
+    ));
+    let build = metrics.lines().find(|line| line.starts_with("packmaster_build_info{"));
+    assert!(
+        build.is_some_and(|line| line.contains(&format!("profile=\"{profile}\""))),
+        "{build:?}"
+    );
     proxy.stop();
     playground.stop();
 }
