@@ -38,8 +38,10 @@ pub const STEADY_SILENCE: Duration = Duration::from_secs(5);
 const LOG_TAIL_BYTES: u64 = 12_000;
 /// How long a node may take to stop after SIGTERM.
 const STOP_S: u64 = 20;
-const METRICS_WITHIN: Duration = Duration::from_secs(2);
-const STATUS_WITHIN: Duration = Duration::from_secs(2);
+/// A limit against hangs, for a node that must answer.
+const ANSWER_WITHIN: Duration = Duration::from_secs(30);
+/// The limit for one look at the status, in a test that looks again if there is no answer.
+const LOOK_WITHIN: Duration = Duration::from_secs(2);
 /// Time between two looks at a condition that a test waits for. In a long wait it grows to `LOOK_MAX`.
 const LOOK: Duration = Duration::from_millis(30);
 const LOOK_MAX: Duration = Duration::from_millis(250);
@@ -477,21 +479,37 @@ impl Cluster {
         }
     }
 
-    /// The status of the cluster, or why it could not be read.
+    /// The status of the cluster, of which a node must answer.
+    #[track_caller]
+    pub fn status(&self) -> Status {
+        self.status_from(self.awake(), ANSWER_WITHIN).expect("read the status")
+    }
+
+    /// The status as node `i` reports it, which must answer.
+    #[track_caller]
+    pub fn status_of(&self, i: usize) -> Status {
+        self.status_from(std::iter::once(&self.nodes[i]), ANSWER_WITHIN).expect("read the status")
+    }
+
+    /// The status of the cluster, or why it could not be read soon.
     pub fn try_status(&self) -> Result<Status, String> {
-        self.status_from(self.awake())
+        self.status_from(self.awake(), LOOK_WITHIN)
     }
 
     /// The status as node `i` reports it.
     pub fn try_status_of(&self, i: usize) -> Result<Status, String> {
-        self.status_from(std::iter::once(&self.nodes[i]))
+        self.status_from(std::iter::once(&self.nodes[i]), LOOK_WITHIN)
     }
 
     /// Tests poll the status, and a process for each look would cost more than the cluster. So this uses the client of
     /// `ctl` directly, unless the nodes are in a network of their own.
-    fn status_from<'a>(&self, nodes: impl Iterator<Item = &'a Node>) -> Result<Status, String> {
+    fn status_from<'a>(
+        &self,
+        nodes: impl Iterator<Item = &'a Node>,
+        within: Duration,
+    ) -> Result<Status, String> {
         let json = if self.net.is_some() {
-            let timeout = format!("{}s", STATUS_WITHIN.as_secs());
+            let timeout = format!("{}s", within.as_secs());
             let answer = self.ctl_of(nodes, &["status", "--timeout", &timeout]);
             if answer.code != Some(0) {
                 return Err(format!("exit status {:?}, {}", answer.code, answer.stderr.trim()));
@@ -501,7 +519,7 @@ impl Cluster {
             let credentials = Credentials::load(self.certificate.as_deref())
                 .map_err(|error| error.to_string())?;
             let peers = nodes.map(|node| node.peer.to_string()).collect();
-            let client = Client::new(peers, STATUS_WITHIN).with(credentials);
+            let client = Client::new(peers, within).with(credentials);
             client.status_raw().map_err(|failure| failure.to_string())?
         };
         Ok(Status::deserialize(&json)
@@ -511,9 +529,9 @@ impl Cluster {
     /// Reads a number from the `/metrics` page of node `i`. `name` includes the labels. `None` if the node does not
     /// answer or has no such metric.
     pub fn metric(&self, i: usize, name: &str) -> Option<u64> {
-        let address = self.nodes[i].http;
-        let mut page = TcpStream::connect_timeout(&address, METRICS_WITHIN).ok()?;
-        page.set_read_timeout(Some(METRICS_WITHIN)).ok()?;
+        let address = Some(&self.nodes[i]).filter(|node| !node.frozen)?.http;
+        let mut page = TcpStream::connect_timeout(&address, ANSWER_WITHIN).ok()?;
+        page.set_read_timeout(Some(ANSWER_WITHIN)).ok()?;
         page.write_all(b"GET /metrics HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n").ok()?;
         let mut text = String::new();
         page.read_to_string(&mut text).ok()?;

@@ -93,7 +93,7 @@ fn long_run_a_broken_network_is_named_and_no_node_is_to_be_killed() {
 
     ways[2..].iter().for_each(|(from, to)| cluster.lines().stall(*from, *to));
     cluster.type_line(&line(&cluster, 2, "n1 does not answer the node that was asked")).done();
-    assert!(!cluster.try_status_of(2).unwrap().next.concat().contains("kill"));
+    assert!(!cluster.status_of(2).next.concat().contains("kill"));
     ways.iter().for_each(|(from, to)| cluster.lines().resume(*from, *to));
     cluster.wait_healthy();
     cluster.finish();
@@ -106,7 +106,7 @@ fn advice_resumes_elections_and_commits() {
 
     cluster.ctl(&["pause"]).done();
     let resume = line(&cluster, master, "automatic failover is off");
-    let paused = cluster.try_status_of(master).unwrap();
+    let paused = cluster.status_of(master);
     assert_eq!((paused.verdict.as_str(), paused.survives_failures), ("degraded", 0), "{paused:#?}");
     cluster.type_line(&resume).done();
     cluster.wait_healthy();

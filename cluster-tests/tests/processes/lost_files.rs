@@ -414,11 +414,7 @@ fn long_run_no_master_is_elected_while_no_undamaged_file_has_all_commits() {
         );
     }
     std::thread::sleep(Duration::from_secs(2));
-    assert_eq!(
-        fixture.cluster.try_status().unwrap().master,
-        None,
-        "a master may lack acknowledged commits"
-    );
+    assert_eq!(fixture.cluster.status().master, None, "a master may lack acknowledged commits");
     // An undamaged file may be copied to the place to which the link points.
     let i = damaged[0];
     fixture.cluster.kill(i);

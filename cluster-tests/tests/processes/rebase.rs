@@ -183,7 +183,7 @@ fn long_run_a_node_killed_during_a_fetch_then_fetches_only_the_rest() {
     let late = fixture.late;
     fixture.cluster.launch(late);
     let fetched = fixture.fetch_to(400);
-    let now = fixture.cluster.try_status().expect("a status").nodes[late].rebases.now.clone();
+    let now = fixture.cluster.status().nodes[late].rebases.now.clone();
     let now = now.expect("a rebase in progress");
     assert_eq!((now.method.as_str(), now.generation, now.doing.as_str()), ("base", 2, "fetch"));
     assert_eq!(now.total_bytes, Some(fixture.base_len));

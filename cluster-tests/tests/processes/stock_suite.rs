@@ -204,7 +204,7 @@ fn long_run_stock_stress_test_while_masters_are_killed() {
         .collect();
     cluster.wait_for_commits(STRESS_COMMITS);
     for _ in 0..KILLS {
-        let status = cluster.try_status().expect("read the status");
+        let status = cluster.status();
         let (epoch, before) = (status.epoch, status.nodes[others[0]].committed_seq);
         cluster.kill(victim);
         // For some milliseconds the status still names the dead master. So wait for a later epoch.

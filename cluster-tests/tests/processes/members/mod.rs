@@ -339,7 +339,7 @@ fn a_learner_serves_clients_and_delays_no_commit() {
     cluster.launch(3);
     let typed = cluster.advice(0, "ctl member add n4");
     cluster.type_line(&format!("{typed} --role learner --wait")).done();
-    let status = cluster.try_status().unwrap();
+    let status = cluster.status();
     let learner = status.node("n4");
     assert!(learner.role == "learner" && learner.in_step, "{status:#?}");
     commit(&cluster, 3, b"through the learner");

@@ -161,7 +161,7 @@ fn long_run_a_new_disk_is_let_in_by_the_setting_once_the_old_one_has_been_silent
 fn long_run_the_disk_is_from_another_cluster_with_the_same_name_and_the_same_data() {
     master_comes_back("other cluster", 1, |Fixture { cluster, .. }, i| {
         let mut twin = Builder::default().import(&cluster.nodes[i].file()).start();
-        assert_ne!(twin.wait_level().cluster_id, cluster.try_status().unwrap().cluster_id);
+        assert_ne!(twin.wait_level().cluster_id, cluster.status().cluster_id);
         twin.terminate(i);
         put_back(cluster, i, &twin.nodes[i].data);
         drop(twin);

@@ -98,7 +98,7 @@ fn the_witness_remembers_what_a_rolled_back_disk_has_forgotten() {
     // If the copy has taken long, the master has gone on without the slave.
     cluster.wait_level();
     commit(&cluster, master, b"acknowledged");
-    let seq = cluster.try_status_of(master).unwrap().nodes[master].seq;
+    let seq = cluster.status_of(master).nodes[master].seq;
     cluster.wait_for("the witness to hear of the commit", 20, |cluster| {
         cluster.try_status_of(2).ok().filter(|it| it.nodes[master].committed_seq >= seq)
     });

@@ -172,7 +172,7 @@ fn a_removed_member_loses_its_certificate() {
     cluster.wait_for("the node to ask", 30, |cluster| {
         cluster.ctl(&["member", "add", "n3", "--dry-run"]).code.filter(|code| *code == 0)
     });
-    assert_eq!(cluster.try_status_of(0).unwrap().next, [""; 0]);
+    assert_eq!(cluster.status_of(0).next, [""; 0]);
     cluster.kill(2);
 
     assert!(cluster.type_line(&remove("n2")).done().stdout.contains("Its certificate is revoked"));
