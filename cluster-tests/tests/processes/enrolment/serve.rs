@@ -26,7 +26,8 @@ fn the_guide_leads_from_stock_durus_and_back_and_forth_again() {
 
     let back = lines("## Back to stock Durus");
     let (leave, stock) = back.split_once('\n').unwrap();
-    hosts.type_in(0, leave);
+    let left = hosts.type_in(0, leave);
+    assert!(left.contains("stock.durus --port 2972"), "{left}");
     assert!(node.wait_ended().success());
     hosts.refuses(0, &lines("## From stock Durus"), "`packmaster leave` has written");
     let stock = hosts.start(0, stock);

@@ -18,6 +18,7 @@ use packmaster_core::storage::task::CURRENT;
 use packmaster_core::storage::view::FilePrefix;
 use packmaster_proto::admin::RemoveMember;
 use packmaster_proto::admin::admin_request::Verb;
+use packmaster_server::config::host_and_port;
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::node::datadir::import_mark::earlier_imports;
@@ -110,8 +111,11 @@ fn leave(args: &Args) -> Result<()> {
     }
     std::fs::rename(home.configuration(), home.left())?;
     packmaster_server::disk::private::sync_dir(home.path())?;
+    // Only the port: on the node's host address, a stock server would admit clients that the node has kept out.
+    let address = raw.listen.durus.as_ref().and_then(|all| host_and_port(all.0.first()?));
+    let port = address.map(|(_, port)| format!(" --port {port}")).unwrap_or_default();
     outln!(
-        "The node has stopped. {} has {described}, and is verified. To serve it:\n  durus -s --file {}",
+        "The node has stopped. {} has {described}, and is verified. To serve it:\n  durus -s --file {}{port}",
         file.display(),
         word(&file)
     );
