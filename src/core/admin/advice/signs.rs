@@ -78,7 +78,7 @@ fn endless_pack(view: &ClusterView) -> Option<Advice> {
     let master = view.open_master().map_or_else(|| "MASTER".to_owned(), |id| view.name(id));
     let why = format!(
         "the pack cannot finish: elections have interrupted it {count} times. The log shows why. Fix that cause, or \
-         raise pack.rate so that the pack takes less time, or keep the master with `packmaster ctl pause {master}` \
+         raise pack.rate if you have set that limit, or keep the master with `packmaster ctl pause {master}` \
          until the pack has finished"
     );
     Some(Advice::ReadLog { name, why })
