@@ -155,6 +155,7 @@ fn leaving_ends_the_cluster_and_keeps_every_commit() {
     let writers = hosts.writers(APP, "w");
     let printed = hosts.refuses(1, "packmaster leave", "removes n1, n3");
     let left = hosts.type_in(1, printed.split_once("To do that: ").unwrap().1);
+    assert!(left.contains("site-stock.durus' --port 2972"), "{left}");
     assert_eq!(left.matches("packmaster service --remove").count(), 3, "{left}");
     for node in &mut nodes {
         assert!(node.wait_ended().success());

@@ -18,7 +18,7 @@ use packmaster_core::storage::task::CURRENT;
 use packmaster_core::storage::view::FilePrefix;
 use packmaster_proto::admin::RemoveMember;
 use packmaster_proto::admin::admin_request::Verb;
-use packmaster_server::config::host_and_port;
+use packmaster_server::config::{RawConfig, host_and_port};
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::node::datadir::import_mark::earlier_imports;
@@ -111,11 +111,9 @@ fn leave(args: &Args) -> Result<()> {
     }
     std::fs::rename(home.configuration(), home.left())?;
     packmaster_server::disk::private::sync_dir(home.path())?;
-    // Only the port: on the node's host address, a stock server would admit clients that the node has kept out.
-    let address = raw.listen.durus.as_ref().and_then(|all| host_and_port(all.0.first()?));
-    let port = address.map(|(_, port)| format!(" --port {port}")).unwrap_or_default();
+    let address = stock_address(&raw).unwrap_or_default();
     outln!(
-        "The node has stopped. {} has {described}, and is verified. To serve it:\n  durus -s --file {}{port}",
+        "The node has stopped. {} has {described}, and is verified. To serve it:\n  durus -s --file {}{address}",
         file.display(),
         word(&file)
     );
@@ -131,6 +129,18 @@ fn leave(args: &Args) -> Result<()> {
         );
     }
     Ok(())
+}
+
+/// The option with which a stock server takes over the node's port or socket. It names no host, since a stock server
+/// would admit clients there that the node has kept out.
+fn stock_address(raw: &RawConfig) -> Option<String> {
+    let listener = raw.listen.durus.as_ref().and_then(|all| all.0.first());
+    let member = raw.member.iter().find(|member| member.name == raw.node);
+    let address = listener.or(member.map(|member| &member.durus))?;
+    if address.starts_with(['/', '@']) {
+        return Some(format!(" --address {}", quoted(address)));
+    }
+    host_and_port(address).map(|(_, port)| format!(" --port {port}"))
 }
 
 /// A line for each other member and each proxy, with the command that removes its service.
