@@ -4,6 +4,8 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Once};
 
 use cluster_tests::binary::packmaster;
 use cluster_tests::cluster::command_on;
@@ -14,6 +16,7 @@ use cluster_tests::{journal, permit, stock};
 use packmaster::admin::model::{Status, Verdict};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
+use signal_hook::consts::SIGINT;
 use tempfile::TempDir;
 
 pub use crate::guides::wait_for;
@@ -45,6 +48,7 @@ impl Hosts {
     /// None if this machine allows no network namespaces.
     pub fn new() -> Option<Hosts> {
         permit::take();
+        pass_on_sigint();
         let skipped = |why| print(&format!("SKIPPED: enrolment: no network namespaces: {why}"));
         let (net, dir) =
             (Net::make(APP + 1, 1).map_err(skipped).ok()?, tempfile::tempdir().unwrap());
@@ -234,6 +238,18 @@ impl Terminal {
         kill_process(Pid::from_child(&self.child), Signal::INT).unwrap();
         self.wait_ended();
     }
+}
+
+/// Makes SIGINT end the programs that the tests start, as in a terminal.
+///
+/// A script that runs the tests in the background starts them with SIGINT ignored. Programs inherit that, but they do
+/// not inherit a handler. This handler does what the signal does by default.
+fn pass_on_sigint() {
+    static HANDLER: Once = Once::new();
+    HANDLER.call_once(|| {
+        let always = Arc::new(AtomicBool::new(true));
+        signal_hook::flag::register_conditional_default(SIGINT, always).expect("handle SIGINT");
+    });
 }
 
 /// As `kill -9`.
