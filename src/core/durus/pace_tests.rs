@@ -276,7 +276,8 @@ fn changes_while_a_client_is_idle_use_little_memory() {
     is_sent(&told_on(&mut node, B), &told(&news));
     let of_a: Vec<u64> =
         node.sent(A)[4..].as_chunks().0.iter().map(|it| u64::from_be_bytes(*it)).collect();
-    assert!(of_a.contains(&1) && !of_a.contains(&2) && of_a.iter().all(|oid| news.contains(oid)));
+    assert!(of_a.contains(&1) && !of_a.contains(&2));
+    assert!(of_a.iter().all(|oid| news.binary_search(oid).is_ok()));
     node.send(A, &[load(1), load(100)].concat());
     assert_eq!(node.sent(A), [found(&record(1, b"new")), found(&record(100, b"new"))].concat());
     // Between `C` and its data nothing is dropped: the client may store objects that it has never touched.
