@@ -17,7 +17,7 @@ def find_program() -> str:
     found = shutil.which("packmaster", path=os.pathsep.join(places)) or shutil.which("packmaster")
     if found is None:
         raise FileNotFoundError(
-            "the program packmaster is not installed, only its Python module: install the wheel that has both, or name "
-            "the program in PACKMASTER_BIN"
+            "the program packmaster is not installed, only its Python module: install the wheel that has both "
+            "with `pip install --force-reinstall`, or name the program in PACKMASTER_BIN"
         )
     return found
