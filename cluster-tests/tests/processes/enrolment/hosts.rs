@@ -48,7 +48,7 @@ impl Hosts {
     /// None if this machine allows no network namespaces.
     pub fn new() -> Option<Hosts> {
         permit::take();
-        pass_on_sigint();
+        stop_ignoring_sigint();
         let skipped = |why| print(&format!("SKIPPED: enrolment: no network namespaces: {why}"));
         let (net, dir) =
             (Net::make(APP + 1, 1).map_err(skipped).ok()?, tempfile::tempdir().unwrap());
@@ -244,7 +244,7 @@ impl Terminal {
 ///
 /// A script that runs the tests in the background starts them with SIGINT ignored. Programs inherit that, but they do
 /// not inherit a handler. This handler does what the signal does by default.
-fn pass_on_sigint() {
+fn stop_ignoring_sigint() {
     static HANDLER: Once = Once::new();
     HANDLER.call_once(|| {
         let always = Arc::new(AtomicBool::new(true));
