@@ -185,7 +185,10 @@ fn try_writing(home: &EnrolmentDirectory, file: &Path) -> Result<()> {
     let written = write(&home.path().join(CURRENT), &trial);
     let _ = std::fs::remove_file(&trial);
     written.map(drop).with_context(|| {
-        format!("the cluster continues to run, since {} cannot be written", file.display())
+        format!(
+            "the cluster continues to run, since its data cannot be exported to {}",
+            file.display()
+        )
     })
 }
 
