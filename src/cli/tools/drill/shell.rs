@@ -101,7 +101,7 @@ impl DrillCommandRunner {
     pub fn type_line(&mut self, line: &str) -> Result<String> {
         self.note(line.to_owned());
         let CommandOutput { succeeded, stdout, stderr } = self.try_line(line)?;
-        ensure!(succeeded, "`{line}` has failed: {}", (stdout + &stderr).trim());
+        ensure!(succeeded, "`{line}` has failed: {}", error_first(&(stdout + &stderr)));
         Ok(stdout)
     }
 
@@ -176,9 +176,27 @@ impl PollTimer {
     }
 }
 
+/// Moves packmaster's error message before the output that preceded it, since the verdict shows only the first line.
+fn error_first(output: &str) -> String {
+    let (before, error) = output.split_at(output.rfind("\npackmaster ctl: ").unwrap_or(0));
+    format!("{}\n{before}", error.trim()).trim().to_owned()
+}
+
 fn text(mut file: File) -> Result<String> {
     let mut bytes = Vec::new();
     file.rewind()?;
     file.read_to_end(&mut bytes)?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_error_comes_before_earlier_output() {
+        let output = "the plan\npackmaster ctl: refused\nnext: advice\n";
+        assert_eq!(error_first(output), "packmaster ctl: refused\nnext: advice\nthe plan");
+        assert_eq!(error_first("cp: no such file\nmore\n"), "cp: no such file\nmore");
+    }
 }
