@@ -5,6 +5,7 @@ use std::fs;
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 use std::process::{Child, ChildStderr, Command, Stdio};
+use std::time::Duration;
 
 use cluster_tests::bigfile;
 use cluster_tests::binary::packmaster;
@@ -60,12 +61,26 @@ impl Drill {
         let code = self.child.wait().expect("wait for the drill").code();
         let mut said = String::new();
         self.progress.read_to_string(&mut said).expect("read the progress");
-        assert_eq!(processes_in(self.dir.path()), [""; 0]);
+        assert_eq!(processes_in(self.dir.path()), []);
         (code, serde_json::from_str(&json).unwrap_or_else(|e| panic!("{e} in {json:?}: {said}")))
     }
 
     fn text(&self) -> String {
         fs::read_to_string(self.dir.path().join("report.txt")).expect("read the report")
+    }
+
+    /// Waits for the end of a drill that must pass. Returns its report, as JSON and as text.
+    fn finish_passed(&mut self) -> (Value, String) {
+        let (code, report) = self.finish();
+        let text = self.text();
+        // The summary comes last, since a shortened log keeps only the end of the long report.
+        let summary = &report["summary"];
+        assert_eq!(
+            (code, report["verdict"].as_str()),
+            (Some(0), Some("passed")),
+            "{text}{summary}"
+        );
+        (report, text)
     }
 
     fn files(&self) -> usize {
@@ -84,11 +99,14 @@ impl Drop for Drill {
     }
 }
 
-/// The command lines of all processes that work in this directory or below it.
-fn processes_in(dir: &Path) -> Vec<String> {
+/// The ids and command lines of all processes that work in this directory or below it.
+fn processes_in(dir: &Path) -> Vec<(Pid, String)> {
     let all = fs::read_dir("/proc").expect("list the processes").flatten().map(|it| it.path());
     all.filter(|it| fs::read_link(it.join("cwd")).is_ok_and(|cwd| cwd.starts_with(dir)))
-        .map(|it| fs::read_to_string(it.join("cmdline")).unwrap_or_default())
+        .filter_map(|it| {
+            let pid = Pid::from_raw(it.file_name()?.to_str()?.parse().ok()?)?;
+            Some((pid, fs::read_to_string(it.join("cmdline")).unwrap_or_default()))
+        })
         .collect()
 }
 
@@ -96,9 +114,7 @@ fn processes_in(dir: &Path) -> Vec<String> {
 #[ignore = "the long run"]
 fn long_run_the_short_drill_passes_and_states_its_losses() {
     let mut drill = Drill::start();
-    let (code, report) = drill.finish();
-    let text = drill.text();
-    assert_eq!((code, report["verdict"].as_str()), (Some(0), Some("passed")), "{text}");
+    let (report, text) = drill.finish_passed();
     let steps = report["steps"].as_array().expect("steps");
     assert_eq!(steps.len(), 16);
     for step in steps {
@@ -146,9 +162,7 @@ fn long_run_a_drill_with_its_archive_in_s3_passes_and_leaves_another_archive_alo
     type_in(&["replicate", "-s", "other.durus", "-d", "replica.durus", "--archive", &given]);
 
     let mut drill = Drill::start_with(|command| s3.configure(command.args(["--archive", &given])));
-    let (code, report) = drill.finish();
-    let text = drill.text();
-    assert_eq!((code, report["verdict"].as_str()), (Some(0), Some("passed")), "{text}");
+    let (report, text) = drill.finish_passed();
     let archive = report["archive"].as_str().expect("the place of the archives");
     assert!(archive.starts_with(&format!("{given}/drill-")), "{archive}");
     assert!(text.contains(&format!("packmaster serve --restore {archive}/2 ")), "{text}");
@@ -220,6 +234,32 @@ print(tag)";
     assert!(drill.text().starts_with("FAILED in step"), "{}", drill.text());
     let kept = Path::new(report["directory"].as_str().expect("the directory is kept"));
     assert!(kept.join("db1/node.log").exists());
+}
+
+/// A busy machine stalls processes. An election at the wrong moment would cancel a restore, or get a command refused.
+#[test]
+#[ignore = "the long run"]
+fn long_run_a_drill_keeps_a_master_that_stalls_for_a_second() {
+    let mut drill = Drill::start();
+    drill.wait_for_step("deploy");
+    let signal = |pid, signal| kill_process(pid, signal).expect("a signal");
+    let drill_pid = Pid::from_child(&drill.child);
+    signal(drill_pid, Signal::STOP);
+    let mut nodes = processes_in(drill.dir.path());
+    nodes.retain(|(_, line)| line.contains("\0node\0"));
+    assert_eq!(nodes.len(), 3, "{nodes:?}");
+    for (node, _) in &nodes {
+        signal(*node, Signal::STOP);
+        std::thread::sleep(Duration::from_secs(1));
+        signal(*node, Signal::CONT);
+    }
+    let config = nodes[0].1.split('\0').find(|word| word.ends_with(".toml")).expect("--config");
+    let log = Path::new(config).with_file_name("node.log");
+    let log = fs::read_to_string(log).expect("read the log");
+    signal(drill_pid, Signal::INT);
+    signal(drill_pid, Signal::CONT);
+    drill.finish();
+    assert!(log.contains("reason: bootstrap") && !log.contains("reason: master_silent"), "{log}");
 }
 
 #[test]

@@ -6,6 +6,7 @@ use packmaster_core::admin::wrap::paragraph;
 use serde::Serialize;
 
 use super::check::ClientStatistics;
+use super::site::SILENCE_MS;
 
 const WIDTH: usize = 100;
 
@@ -194,7 +195,8 @@ impl Report {
              s. Besides the acknowledged commits, {conflicts} were refused because another client was faster, and \
              {unanswered} got no answer because their connection broke; {unanswered_found} of those are stored. All \
              nodes ran on one machine, and a program ran the commands: the times do not include a network, or a person \
-             who must notice a failure and decide.",
+             who must notice a failure and decide. To tolerate a busy machine, `timing.silence_ms` was raised to \
+             {SILENCE_MS}, which lengthens the pause of the rescue.",
             if self.short { "short" } else { "long" },
             self.version,
             self.durus_version,

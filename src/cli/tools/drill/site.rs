@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use packmaster_core::admin::model::{Status, Verdict};
-use packmaster_server::config::{OneOrMore, RawConfig, RawListen, RawTls};
+use packmaster_server::config::{OneOrMore, RawConfig, RawListen, RawTiming, RawTls};
 use packmaster_server::telemetry::parse_status;
 
 use super::shell::{BackgroundProcess, DrillCommandRunner};
@@ -20,6 +20,9 @@ pub const CLUSTER: &str = "drill";
 /// hosts and the proxy reuse the ports of hosts that are gone.
 const HOSTS: u16 = 6;
 const PORTS_PER_HOST: u16 = 3;
+/// The nodes' `timing.silence_ms`. A busy machine stalls its processes, and an unplanned election would cancel a
+/// restore or get a command refused. Only the step `rescue` waits for this limit, since a killed node closes its ports.
+pub const SILENCE_MS: u64 = 5000;
 /// Interval between two `ctl status`.
 const POLL: Duration = Duration::from_millis(100);
 /// At the end of the drill, nodes that have not stopped after this time are killed.
@@ -132,6 +135,7 @@ impl DrillDeployment {
                 key: tls("key.pem"),
             },
             member: self.hosts.iter().map(|host| host.plan.member()).collect(),
+            timing: RawTiming { silence_ms: Some(SILENCE_MS), ..RawTiming::default() },
             ..RawConfig::default()
         };
         let what = match start {
