@@ -26,6 +26,7 @@ pub(crate) use greeting::{GreetingError, greet, hello};
 use packmaster_core::admin::history::History;
 use packmaster_core::admin::model::{STARTING, Status};
 use packmaster_core::admin::words::NodeRole;
+use packmaster_core::control::NO_MASTER;
 use packmaster_proto::admin;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest, Outcome};
@@ -38,6 +39,9 @@ use serde::de::DeserializeOwned;
 const OTHERS_MAX: Duration = Duration::from_millis(500);
 /// A node that greets but does not send its status within this time is skipped.
 const READING_MAX: Duration = Duration::from_secs(3);
+/// A request that is refused because no master is serving is repeated for this long, at this interval.
+const ELECTION_MAX: Duration = Duration::from_secs(3);
+const ELECTION_POLL: Duration = Duration::from_millis(100);
 
 /// The verdict in the status of a node that considers commits impossible.
 const UNAVAILABLE: &str = "unavailable";
@@ -134,7 +138,7 @@ impl Client {
 
     /// Sends a request that changes something, to one node only. A missing answer is an unknown outcome.
     pub fn change(&self, verb: Verb) -> Result<AdminReply, Failure> {
-        self.reply_to(verb, true).and_then(accepted)
+        self.after_election(verb, true)
     }
 
     /// Like `change`, but a node's refusal is returned as its reply.
@@ -144,7 +148,22 @@ impl Client {
 
     /// Sends a request that changes nothing.
     pub fn look(&self, verb: Verb) -> Result<AdminReply, Failure> {
-        self.reply_to(verb, false).and_then(accepted)
+        self.after_election(verb, false)
+    }
+
+    /// Sends a request, and repeats it while an election may be in progress. A refused request has changed nothing.
+    fn after_election(&self, verb: Verb, changes: bool) -> Result<AdminReply, Failure> {
+        let deadline = Instant::now() + self.timeout.min(ELECTION_MAX);
+        loop {
+            match self.reply_to(verb.clone(), changes).and_then(accepted) {
+                Err(Failure::Refused(why))
+                    if why.starts_with(NO_MASTER) && Instant::now() < deadline =>
+                {
+                    thread::sleep(ELECTION_POLL)
+                }
+                answer => return answer,
+            }
+        }
     }
 
     pub fn status(&self) -> Result<Status, Failure> {

@@ -135,3 +135,34 @@ fn something_else_on_the_port_is_recognised() {
     let failure = client(&[&address]).status().unwrap_err();
     assert!(failure.to_string().contains("not a packmaster node"), "{failure}");
 }
+
+/// A node that refuses the first `refusals` requests with this message.
+fn refusing(refusals: usize, why: String) -> FakeNode {
+    let asked = AtomicUsize::new(0);
+    FakeNode::start(move |request| {
+        Some(if asked.fetch_add(1, Ordering::Relaxed) < refusals {
+            packmaster_core::admin::refusal(request.id, why.clone())
+        } else {
+            FakeNode::done(request.id, "accepted")
+        })
+    })
+}
+
+#[test]
+fn a_request_that_meets_an_election_waits_for_the_master() {
+    let pack = || Verb::Pack(admin::Pack::default());
+    for ask in [Client::change, Client::look] {
+        let electing = refusing(1, format!("{NO_MASTER}; see the status"));
+        assert_eq!(ask(&client(&[&electing.address]), pack()).unwrap().message, "accepted");
+
+        let busy = refusing(1, "a restore is in progress".into());
+        assert!(matches!(ask(&client(&[&busy.address]), pack()), Err(Failure::Refused(_))));
+    }
+}
+
+#[test]
+fn the_wait_for_a_master_ends_with_the_refusal() {
+    let node = refusing(usize::MAX, NO_MASTER.into());
+    let failure = client(&[&node.address]).change(Verb::Pack(admin::Pack::default())).unwrap_err();
+    assert!(matches!(&failure, Failure::Refused(why) if why == NO_MASTER), "{failure}");
+}

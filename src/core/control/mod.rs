@@ -77,7 +77,7 @@ pub(crate) use members::name_of_leaver;
 pub use members::{MEMBERS_MAX, PROVISIONAL_ID_MIN};
 pub(crate) use pack_obstacle::PackObstacle;
 pub(crate) use proxies::PROXIES_MAX;
-pub use refusal::Refusal;
+pub use refusal::{NO_MASTER, Refusal};
 pub use rescue::{disk_of, is_successor};
 pub use settings::{ARCHIVE, ARCHIVE_RECIPIENT, ARCHIVE_URL, Settings, check as check_setting};
 pub(crate) use state::{BuiltBase, LastPackEnd, Pack, PackMarkResult, PendingElection};

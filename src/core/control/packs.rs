@@ -5,7 +5,7 @@ use packmaster_proto::control as pb;
 use super::DecisionKind;
 use super::apply::{AUTOMATIC, CommandResult, HistoryDetails, NUMBER_MAX, clip, refuse_if};
 use super::codec::{get_build, get_chain, get_seal};
-use super::refusal::Refusal;
+use super::refusal::{NO_MASTER, Refusal};
 use super::state::{LastPackEnd, OutvotedBuild, Pack, PackToRestart, State, VOTES_MIN};
 use crate::mutants::{self, Mutant};
 use crate::types::bytes_text;
@@ -44,7 +44,7 @@ impl State {
     }
 
     pub(super) fn on_pack_start(&mut self, at: u64, start: &pb::PackStart) -> CommandResult {
-        refuse_if(!self.is_open(), || "no master is serving".into())?;
+        refuse_if(!self.is_open(), || NO_MASTER.into())?;
         if let Some(pack) = &self.pack {
             return Err(format!("the pack to generation {} is in progress", pack.generation).into());
         }

@@ -3,10 +3,13 @@
 use super::codec::InvalidField;
 use super::settings::SettingError;
 
+/// The beginning of a refusal that an election causes. `ctl` repeats such a request for a moment.
+pub const NO_MASTER: &str = "no master is serving";
+
 /// Why a command or a request of an administrator was refused: a sentence for the history, the log and the screen,
 /// which says what to do if there is something to do.
 ///
-/// This is not an enum, since the program treats all refusals alike. Only people need to distinguish them.
+/// This is not an enum, since the core treats all refusals alike.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Refusal(pub String);

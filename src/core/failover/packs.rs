@@ -17,7 +17,9 @@ use serde::{Deserialize, Serialize};
 
 use super::controller::{Controller, ControllerAction, ControllerView, name};
 use crate::control::PackObstacle;
-use crate::control::{ElectionPhase, LastPackEnd, Member, Pack, Refusal, Role, Settings};
+use crate::control::{
+    ElectionPhase, LastPackEnd, Member, NO_MASTER, Pack, Refusal, Role, Settings,
+};
 use crate::delays::{BUILDER_PATIENCE_MS, PACK_TURN_AGAIN_MS, RetryTimer};
 use crate::policy::{disk_space, eligible};
 use crate::replication::quorum::majority;
@@ -540,7 +542,7 @@ fn waits(view: &ControllerView<'_>, pack: &Pack, id: NodeId) -> bool {
 pub fn preflight(view: &ControllerView<'_>) -> Result<(), Refusal> {
     let state = view.state;
     if !matches!(state.phase(), ElectionPhase::Elected { opened: true, .. }) {
-        return Err("no master is serving; see `packmaster ctl status`".into());
+        return Err(format!("{NO_MASTER}; see `packmaster ctl status`").into());
     }
     if state.restoring().is_some() {
         return Err("a restore is in progress; `packmaster ctl pack --cancel` cancels it".into());
