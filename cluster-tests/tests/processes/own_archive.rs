@@ -14,6 +14,7 @@ use crate::restore::{restore, seq};
 use crate::s3::S3;
 use crate::standby::{Standby, flip, put};
 use crate::stock_client::StockClient;
+use crate::way_back::backup_of_generation_2;
 
 pub fn set(cluster: &Cluster, name: &str, value: &str) {
     cluster.ctl(&["config", "set", name, value]).done();
@@ -146,8 +147,19 @@ fn the_commits_that_a_restore_gives_up_are_all_in_the_archive() {
 /// On slow lines the master is nearly always a transaction ahead. The others get that one without its objects.
 #[test]
 fn a_commit_that_only_the_master_has_at_a_restore_is_in_the_archive() {
-    let (cluster, standby) = (Builder::default().lines().steady().start(), Standby::new(None));
-    let good = archive_a_state_to_restore(&cluster, &standby);
+    archive_restores_on_slow_lines(Builder::default(), &Standby::new(None));
+}
+
+#[test]
+fn a_commit_that_only_the_master_has_in_an_imported_backup_is_in_the_archive() {
+    let standby = Standby::new(None);
+    let builder = Builder::default().import(&backup_of_generation_2(&standby));
+    archive_restores_on_slow_lines(builder, &standby);
+}
+
+fn archive_restores_on_slow_lines(builder: Builder, standby: &Standby) {
+    let cluster = builder.lines().steady().start();
+    let good = archive_a_state_to_restore(&cluster, standby);
     cluster.lines().rate_everywhere(Some(200_000));
     let mut client = StockClient::connect(cluster.nodes[cluster.master()].durus);
     let large = "import os; c.abort(); root['n'] = os.urandom(100_000); c.commit()";

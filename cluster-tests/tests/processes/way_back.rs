@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read};
+use std::path::PathBuf;
 use std::process::Stdio;
 
 use cluster_tests::cluster::{Builder, Cluster};
@@ -55,6 +56,35 @@ fn the_state_before_a_restore_outlasts_limits_packs_and_restores_until_it_is_rel
     cluster.ctl_on(1, &["restore", "--release"]).done();
     wait_generations(&cluster, &[7]);
     cluster.wait_level();
+    cluster.finish();
+}
+
+/// A backup of a packed database. A node that imports it stores it under the name of generation 1.
+pub fn backup_of_generation_2(standby: &Standby) -> PathBuf {
+    let (cluster, backup) = (Builder::default().nodes(1).start(), standby.path("packed.durus"));
+    put(cluster.nodes[0].durus, 0);
+    cluster.ctl(&["pack", "--wait"]).done();
+    cluster.ctl(&["backup", backup.to_str().unwrap()]).done();
+    cluster.finish();
+    backup
+}
+
+#[test]
+fn the_state_before_a_restore_is_also_kept_in_an_imported_backup() {
+    let standby = Standby::new(None);
+    let mut cluster = Builder::default().nodes(1).import(&backup_of_generation_2(&standby)).start();
+    set(&cluster, "keep.bytes", "1");
+    put(cluster.nodes[0].durus, 1);
+    let early = seq(&cluster);
+    put(cluster.nodes[0].durus, 2);
+    let way_back = restore_to(&cluster, &early);
+    cluster.terminate(0);
+    cluster.launch(0);
+    cluster.wait_healthy();
+    cluster.ctl(&["pack", "--wait"]).done();
+    wait_generations(&cluster, &[2, 4]);
+    cluster.type_line(&way_back).done();
+    assert_eq!(n(&cluster), "2");
     cluster.finish();
 }
 

@@ -23,6 +23,7 @@ use crate::node::handlers::generations::rebase_stats::RebaseStats;
 use crate::node::handlers::generations::tail_fetch::TailFetch;
 use crate::node::state::{Context, GenerationJob, JobDone, NextGenerationFile, local_file};
 use crate::pack::JobOutcome;
+use crate::replica::seal_of;
 use crate::replication::wire;
 use crate::storage::task::{FIRST, generation_of};
 use crate::types::{Chain, Generation};
@@ -71,8 +72,28 @@ fn is_left(
     }
 }
 
-/// Finds the file of this base. The first generation's file may have any name with its number.
-pub fn file_of_base(names: &[String], generation: Generation, base_hash: &[u8]) -> Option<String> {
+/// The generation of the imported file, if the cluster began with a later generation than the first. That file is named
+/// `FIRST` nevertheless, like the empty file of a node that has joined. So only its seal can tell.
+fn imported_generation(cx: &Context) -> Option<Generation> {
+    cx.control.generations().next().filter(|first| first.number > Generation(1))?;
+    let (seal, _, base_hash) = seal_of(&cx.setup.disk.open(FIRST).ok()?).ok()??;
+    let record = cx.control.generation_record(seal.generation)?;
+    (record.base_hash == base_hash).then_some(seal.generation)
+}
+
+/// The generation of the data file with this name.
+fn generation_of_file(name: &str, cx: &Context) -> Option<Generation> {
+    (name == FIRST).then(|| imported_generation(cx)).flatten().or_else(|| generation_of(name))
+}
+
+/// The name of this node's file with that base.
+fn find_file(generation: Generation, base_hash: &[u8], cx: &Context) -> Option<String> {
+    let imported = || (imported_generation(cx)? == generation).then(|| FIRST.to_owned());
+    file_of_base(&cx.setup.disk.list().ok()?, generation, base_hash).or_else(imported)
+}
+
+/// Finds the file of this base by its name. The first generation's file may have any name with its number.
+fn file_of_base(names: &[String], generation: Generation, base_hash: &[u8]) -> Option<String> {
     let base = wire::chain("base hash", base_hash).ok()?;
     let exact = file_name(generation, base);
     let named = |wanted: &str| names.iter().find(|name| *name == wanted);

@@ -15,14 +15,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::control::GenerationRecord;
 use crate::node::handlers::generations::base_fetch::partial_name;
-use crate::node::handlers::generations::{building_name, file_name, file_of_base};
+use crate::node::handlers::generations::{building_name, file_name, find_file};
 use crate::node::state::{Context, DiskTaskPurpose, GenerationJob, JobDone, jobs, local_file};
 use crate::pack::{
     BaseBlockHashes, BuildBaseJob, FinishedBase, Job, JobError, JobOutcome, RestoreBuildParams,
 };
 use crate::shelf::{Shelf, ShelfError};
 use crate::storage::DiskError;
-use crate::storage::task::{DiskTask, FIRST, upload_name};
+use crate::storage::task::{DiskTask, upload_name};
 use crate::types::{Chain, Generation, NodeId, Seq};
 
 /// The stage that a new base has reached. `Built` waits until the base is known to be the agreed one. The other stages
@@ -232,14 +232,11 @@ pub fn source_file(source: &RestoreSource, cx: &Context) -> Option<String> {
     if generation == cx.file.generation() {
         return Some(cx.file.shelf().name().to_owned());
     }
-    let names = cx.setup.disk.list().ok()?;
     if source.generation == 0 {
+        let names = cx.setup.disk.list().ok()?;
         return names.into_iter().find(|name| *name == upload_name(source.upload));
     }
-    // An imported file has the name of the first generation, whatever its generation is.
-    let is_first = cx.control.generations().next().is_some_and(|first| first.number == generation);
-    file_of_base(&names, generation, &source.base_hash)
-        .or_else(|| names.into_iter().find(|name| is_first && name == FIRST))
+    find_file(generation, &source.base_hash, cx)
 }
 
 /// Why a base that was built or fetched is of no use.

@@ -7,7 +7,7 @@
 use packmaster_proto::control::{NodeReport, OldFile};
 use serde::{Deserialize, Serialize};
 
-use super::{GenerationHandler, is_left};
+use super::{GenerationHandler, generation_of_file, is_left};
 use crate::delays::{OLD_FILES_EVERY_MS, RetryTimer};
 use crate::mutants::{self, Mutant};
 use crate::node::state::{Context, archive, local_file, peers, way_back};
@@ -15,7 +15,6 @@ use crate::policy::disk_space;
 use crate::policy::keep::{
     KeepReason, MemberGeneration, OldGenerationSize, RetentionInputs, why_kept,
 };
-use crate::storage::task::generation_of;
 use crate::types::{Generation, Now};
 
 /// The space of a removed file is expected to be free after this time at the latest.
@@ -150,13 +149,12 @@ impl GenerationHandler {
     fn list_old(&mut self, names: &[String], cx: &mut Context) {
         let current = cx.file.generation();
         let before = std::mem::take(&mut self.old_files.files);
-        // An imported file has the name of the first generation, whatever its generation is.
         for name in names.iter().filter(|name| *name != cx.file.shelf().name()) {
-            let Some(generation) = generation_of(name).filter(|number| *number < current) else {
-                continue;
-            };
             // An old file does not change any more.
             let known = before.iter().find(|file| file.name == *name);
+            let generation = known.map(|file| file.generation);
+            let generation = generation.or_else(|| generation_of_file(name, cx));
+            let Some(generation) = generation.filter(|number| *number < current) else { continue };
             let measured = || cx.setup.disk.open(name).and_then(|file| file.len()).unwrap_or(0);
             let bytes = known.map_or_else(measured, |file| file.bytes);
             let is_releasable = known.is_some_and(|file| file.is_releasable);

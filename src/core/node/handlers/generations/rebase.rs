@@ -16,7 +16,7 @@ use crate::delays::REBASE_AGAIN_MS;
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::generations::new_base::{BaseStepOutcome, NewBaseStage};
 use crate::node::handlers::generations::tail_fetch::TailFetchGoal;
-use crate::node::handlers::generations::{GenerationHandler, file_of_base};
+use crate::node::handlers::generations::{GenerationHandler, find_file};
 use crate::node::state::{
     Context, DiskTaskPurpose, Event, GenerationJob, NextGenerationFile, RebasedFile, jobs,
     local_file, members, rechain_onto,
@@ -162,8 +162,7 @@ impl GenerationHandler {
         if generation >= cx.file.generation() {
             return false;
         }
-        let names = cx.setup.disk.list().unwrap_or_default();
-        let Some(name) = file_of_base(&names, generation, base_hash) else { return false };
+        let Some(name) = find_file(generation, base_hash, cx) else { return false };
         if cx.file.old().get(&generation).is_some_and(|old| old.name() == name) {
             return false; // it has another base, or this node serves no files now
         }
