@@ -19,6 +19,11 @@ fn start(nodes: usize) -> (Cluster, Standby) {
     (cluster, standby)
 }
 
+/// How far back the archive reaches. The texts of times cannot be compared, since they omit trailing zeros.
+pub fn oldest_time(archive: &Value) -> Option<std::time::SystemTime> {
+    archive["reaches_back_to"].as_str().map(|time| humantime::parse_rfc3339(time).unwrap())
+}
+
 /// Runs the command at the end of the fault.
 pub fn follow_advice(cluster: &Cluster, archive: &Value) {
     let fault = archive["fault"].as_str().unwrap();
@@ -84,7 +89,7 @@ fn the_loss_of_the_oldest_folder_is_a_fault_until_it_is_back_or_accepted() {
         fs::rename(&oldest, standby.path("gone")).unwrap();
         wait_archive(&cluster, "the loss", |archive| {
             archive["fault"].as_str().is_some_and(|fault| fault.contains("is gone"))
-                && archive["reaches_back_to"].as_str() > before["reaches_back_to"].as_str()
+                && oldest_time(archive) > oldest_time(&before)
         })
     };
     lose();

@@ -11,7 +11,7 @@ use cluster_tests::binary::packmaster;
 use cluster_tests::cluster::{Builder, Cluster};
 use serde_json::Value;
 
-use crate::lost_archive::follow_advice;
+use crate::lost_archive::{follow_advice, oldest_time};
 use crate::own_archive::{archived, set, wait_archive};
 
 /// Gets the head of a request in lower case, and may return a status and an error code.
@@ -224,9 +224,7 @@ fn objects_in_a_cold_storage_class_are_a_fault_and_not_vouched_for() {
     for refusal in [pieces, folder] {
         site.bucket().refusal = Some(refusal);
         site.wait_text("fault", "Glacier");
-        site.wait("a shorter reach", |archive| {
-            archive["reaches_back_to"].as_str() > before["reaches_back_to"].as_str()
-        });
+        site.wait("a shorter reach", |archive| oldest_time(archive) > oldest_time(&before));
         assert_eq!(site.cluster.metric(0, "packmaster_archive_damaged"), Some(1));
         site.bucket().refusal = None;
         site.wait("all of it", |archive| {
