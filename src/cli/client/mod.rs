@@ -138,7 +138,7 @@ impl Client {
 
     /// Sends a request that changes something, to one node only. A missing answer is an unknown outcome.
     pub fn change(&self, verb: Verb) -> Result<AdminReply, Failure> {
-        self.after_election(verb, true)
+        self.ask_patiently(verb, true)
     }
 
     /// Like `change`, but a node's refusal is returned as its reply.
@@ -148,11 +148,11 @@ impl Client {
 
     /// Sends a request that changes nothing.
     pub fn look(&self, verb: Verb) -> Result<AdminReply, Failure> {
-        self.after_election(verb, false)
+        self.ask_patiently(verb, false)
     }
 
     /// Sends a request, and repeats it while an election may be in progress. A refused request has changed nothing.
-    fn after_election(&self, verb: Verb, changes: bool) -> Result<AdminReply, Failure> {
+    fn ask_patiently(&self, verb: Verb, changes: bool) -> Result<AdminReply, Failure> {
         let deadline = Instant::now() + self.timeout.min(ELECTION_MAX);
         loop {
             match self.reply_to(verb.clone(), changes).and_then(accepted) {

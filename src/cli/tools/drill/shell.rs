@@ -176,7 +176,7 @@ impl PollTimer {
     }
 }
 
-/// Moves packmaster's error message before the output that preceded it, since the verdict shows only the first line.
+/// Moves the error message of `ctl` to the front of its output, since the verdict shows only the first line.
 fn error_first(output: &str) -> String {
     let (before, error) = output.split_at(output.rfind("\npackmaster ctl: ").unwrap_or(0));
     format!("{}\n{before}", error.trim()).trim().to_owned()

@@ -72,8 +72,8 @@ fn is_left(
     }
 }
 
-/// The generation of the imported file, if the cluster began with a later generation than the first. That file is named
-/// `FIRST` nevertheless, like the empty file of a node that has joined. So only its seal can tell.
+/// The generation of the imported file, if the cluster began with generation 2 or later. It is read from the seal,
+/// since every imported file is named `FIRST`, and so is the empty file of a node that has joined.
 fn imported_generation(cx: &Context) -> Option<Generation> {
     cx.control.generations().next().filter(|first| first.number > Generation(1))?;
     let (seal, _, base_hash) = seal_of(&cx.setup.disk.open(FIRST).ok()?).ok()??;
