@@ -164,10 +164,11 @@ fn a_copy_of_the_key_that_cannot_be_used_is_named_and_replaced() {
     let Some(mut hosts) = Hosts::new() else { return };
     let _nodes = (hosts.serve(), hosts.join(0, 1));
     let copy = hosts.path(1, "site-n2.packmaster/authority");
+    // Only the files that never change: n1 may be replacing its list of names in that directory.
     hosts.type_in(
         0,
         &format!(
-            "cp -r site.packmaster/authority new; chmod 644 new/ca.key; mv new '{}'",
+            "mkdir -m 700 new; cp site.packmaster/authority/ca.{{key,pem}} new; chmod 644 new/ca.key; mv new '{}'",
             copy.display()
         ),
     );

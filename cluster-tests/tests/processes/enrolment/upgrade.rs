@@ -15,11 +15,13 @@ fn long_run_a_cluster_of_serve_and_join_is_upgraded_in_place() {
     let new = std::mem::replace(&mut hosts.bin, old.parent().unwrap().to_owned());
     let ([first, second, third], _proxy) = (hosts.three_nodes(), hosts.proxy(0));
     let writers = hosts.writers(APP, "w");
+    // n1 may be replacing its ledger, which makes `cp` fail. n2 writes into its copy as soon as that has the key.
     hosts.type_in(
         0,
         &format!(
-            "cp -rp site.packmaster/authority '{}'",
-            hosts.path(1, "site-n2.packmaster").display()
+            "umask 077; new=$PWD/new; mkdir new; cd site.packmaster/authority; GLOBIGNORE='ledger.*'
+            cp -rp * \"$new\"; cat ledger.json >\"$new/ledger.json\"; mv \"$new\" '{}'",
+            hosts.path(1, "site-n2.packmaster/authority").display()
         ),
     );
     hosts.wait_until(0, "the copy", |status| status.next.is_empty());
