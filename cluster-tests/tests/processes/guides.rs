@@ -11,6 +11,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use cluster_tests::binary::packmaster;
+use cluster_tests::cluster::STEADY_SILENCE;
 use cluster_tests::status::Status;
 use cluster_tests::stock;
 use rustix::process::{Pid, Signal, kill_process};
@@ -27,7 +28,8 @@ const PATIENCE: Duration = Duration::from_secs(120);
 /// The root directory of a host is the working directory of its processes.
 const ROOT: &str = "/proc/self/cwd";
 
-/// The nodes end with the standard input of the shell, which the test keeps open.
+/// The nodes end with the standard input of the shell, which the test keeps open. They have the timing of a steady
+/// cluster, since an election would cancel a restore.
 const FUNCTIONS: &str = r#"
 chown() { :; }
 ssh() (
@@ -46,7 +48,8 @@ systemctl() {
         . etc/packmaster/node.env
         rm -f ctl.sock; touch pid
         (
-            packmaster node --config etc/packmaster/packmaster.toml --set node=$PACKMASTER_NODE --exit-with-stdin <&0 &
+            packmaster node --config etc/packmaster/packmaster.toml --set node=$PACKMASTER_NODE \
+                --set timing.silence_ms=$SILENCE_MS --exit-with-stdin <&0 &
             echo $! >pid; wait; rm pid
         ) <&0 >>node.log 2>&1 &
         until [ -S ctl.sock ]; do [ -e pid ] || { cat node.log >&2; return 1; }; sleep 0.05; done ;;
@@ -161,6 +164,7 @@ impl Machines {
             .current_dir(self.dir.path().join(host))
             .env("PATH", format!("{}:{}:{inherited}", first.display(), second.display()))
             .env("HOSTS", self.dir.path())
+            .env("SILENCE_MS", STEADY_SILENCE.as_millis().to_string())
             .env("TMPDIR", self.dir.path())
             .stdin(Stdio::piped());
         program

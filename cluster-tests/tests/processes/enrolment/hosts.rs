@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Once};
 
 use cluster_tests::binary::packmaster;
-use cluster_tests::cluster::command_on;
+use cluster_tests::cluster::{STEADY_SILENCE, command_on};
 use cluster_tests::fixture::print;
 use cluster_tests::net::Net;
 use cluster_tests::python::Workload;
@@ -125,6 +125,22 @@ impl Hosts {
     pub fn three_nodes(&mut self) -> [Terminal; 3] {
         let nodes = [self.serve(), self.join(0, 1), self.join(1, 2)];
         self.wait_healthy(0, 3);
+        nodes
+    }
+
+    /// Restarts the nodes so that a busy machine causes no election (see `Builder::steady`). `serve` and `join` have no
+    /// option for the timing, but they keep what is added to the configuration.
+    pub fn restart_steady(&mut self, nodes: [Terminal; 3]) -> [Terminal; 3] {
+        self.wait_healthy(0, 3);
+        nodes.into_iter().for_each(Terminal::stop);
+        let timing = format!("\n[timing]\nsilence_ms = {}", STEADY_SILENCE.as_millis());
+        let nodes = [0, 1, 2].map(|host| {
+            self.type_in(host, &format!("echo '{timing}' | tee -a */packmaster.toml"));
+            self.start(host, if host == 0 { SERVE } else { "packmaster join" })
+        });
+        for host in 0..nodes.len() {
+            self.wait_healthy(host, 3);
+        }
         nodes
     }
 
