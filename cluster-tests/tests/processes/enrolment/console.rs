@@ -13,7 +13,9 @@ fn a_terminal_gets_a_few_lines_that_end_in_ready() {
     let first = hosts.start(0, &in_terminal(SERVE));
     first.wait_for_text("Ready: n1 serves site on 127.0.0.1:2972.");
     let printed = first.text();
-    assert!(printed.lines().count() <= 4 && !printed.contains("node is up"), "{printed}");
+    // A node warns whenever a busy machine holds it up.
+    let lines = printed.lines().filter(|line| !line.contains("main loop busy for a long time"));
+    assert!(lines.count() <= 4 && !printed.contains("node is up"), "{printed}");
     assert!(hosts.type_in(0, "packmaster ctl log").contains("node is up"));
 
     let second = hosts.start(1, &hosts.type_in(0, "packmaster invite"));
