@@ -77,9 +77,10 @@ fn all_nodes_move_at_once_and_the_last_one_finds_the_others_later() {
         moved.push(hosts.start(host, "packmaster join --peer 0.0.0.0:5000"));
         if host > 0 {
             hosts.wait_until(0, "the new addresses", |status| {
-                status.nodes[..=host]
-                    .iter()
-                    .all(|node| node.in_step && node.addresses.peer.ends_with(":5000"))
+                // Until n1 has applied its log, it knows only itself.
+                status.nodes.get(..=host).is_some_and(|nodes| {
+                    nodes.iter().all(|node| node.in_step && node.addresses.peer.ends_with(":5000"))
+                })
             });
         }
     }
