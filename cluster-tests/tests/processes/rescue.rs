@@ -86,8 +86,10 @@ fn a_cluster_continues_on_the_last_disk_and_old_nodes_do_no_harm() {
     assert_eq!(add(cluster.nodes[last].durus, 4), "1 2 4");
     let_in(&mut cluster, old, last);
     let_in(&mut cluster, lost, last);
+    // The cluster is healthy and level already while the two nodes are still becoming voters.
     cluster.wait_for("all nodes to count", 60, |cluster| {
-        cluster.try_status().ok().filter(|status| status.is_healthy() && status.is_level())
+        let status = cluster.try_status().ok()?;
+        (status.is_healthy() && status.is_level() && status.survives_failures == 1).then_some(())
     });
     assert_eq!(add(cluster.nodes[old].durus, 5), "1 2 4 5");
     let log = cluster.nodes[old].log_text();
