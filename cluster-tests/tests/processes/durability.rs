@@ -135,6 +135,7 @@ fn with_durability_local_lost_commits_are_counted_named_and_kept() {
     // The loss is counted only once, also after a restart.
     cluster.terminate(master);
     cluster.launch(master);
+    cluster.wait_healthy_at(master);
     cluster.wait_level();
     let told = cluster.ctl(&["status"]).json();
     assert_eq!(told["durability_now"]["lost_transactions"], 3);
