@@ -40,10 +40,22 @@ fn the_clients_of_a_proxy_are_counted_once() {
     assert_eq!(sum("packmaster_commits_total"), 50);
     assert_eq!(sum("packmaster_commit_duration_seconds_count"), 50);
     assert_eq!(sum("packmaster_loads_total"), 1);
-    let followed = proxy.followed(&cluster);
-    let node = node_of(&cluster, followed, followed);
-    assert!(node["clients"] == 1 && node["commit_latency_ms"].as_f64() > Some(0.0), "{node}");
+    // If the master stalls, the proxy follows another node for a while, which knows nothing of the commits.
+    cluster.wait_for("the followed node to report the client and its latency", SOON_S, |cluster| {
+        let followed = proxy.followed(cluster);
+        let node = node_of(cluster, followed, followed);
+        (node["clients"] == 1 && node["commit_latency_ms"].as_f64() > Some(0.0)).then_some(())
+    });
 
+    // If the last appends were slow, the status has advice about the disks, until further appends are fast.
+    cluster.wait_for("no disk to count as slow", SOON_S, |cluster| {
+        cluster.wait_level();
+        let is_slow = (0..3).any(|i| cluster.status_of(i).summary.contains(" is slow."));
+        if is_slow {
+            client.store(0, b"another append");
+        }
+        (!is_slow).then_some(())
+    });
     let status = cluster.type_line("packmaster status").done().stdout;
     assert!(status.lines().count() <= 10 && status.matches("Healthy").count() == 1, "{status}");
     assert!(cluster.type_line("packmaster status --all").done().stdout.contains("would take over"));
@@ -58,7 +70,11 @@ fn the_lag_is_the_age_of_the_oldest_missing_commit() {
         .ctl(&["member", "set", "n3", "--role", "learner", "--force", "--reason", "test", "--wait"])
         .done();
     has_commits(&cluster, 0, b"on all");
-    cluster.wait_level();
+    // n2 is asked for the lag, so it must have heard that n3 has this commit.
+    let seq = cluster.wait_level().node("n3").seq;
+    cluster.wait_for("n2 to hear how far n3 is", SOON_S, |cluster| {
+        (cluster.try_status_of(1).ok()?.node("n3").seq >= seq).then_some(())
+    });
     cluster.kill(2);
     let before = SystemTime::now();
     has_commits(&cluster, 0, b"missed");
