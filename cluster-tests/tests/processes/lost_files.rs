@@ -12,6 +12,8 @@ use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::damage::{BLOCK, Damage, cut_torn_end, flip, offset_map};
 use cluster_tests::fixture::{Fixture, Place, print};
 
+use crate::pack::wait_linked;
+
 /// A node that has lost its file does not count before the next epoch, and such an epoch begins at most once a minute.
 const HEALED_WITHIN: Duration = Duration::from_secs(90);
 
@@ -85,9 +87,10 @@ impl Do {
             FlipMap => flip(&real(), offset_map(&real()) + 100),
             FlipTable => {
                 let table = format!("{}.crc", real().display());
-                // The table is saved a few seconds after the file was created.
+                // The table is saved a few seconds after the file was created, and may have only a few blocks. The
+                // offset is in the checksum of the first one.
                 if Path::new(&table).exists() {
-                    flip(Path::new(&table), 100);
+                    flip(Path::new(&table), 50);
                 }
             }
             FlipIdentity => {
@@ -123,6 +126,7 @@ fn begin(name: &str, seed: u64) -> Fixture {
     let fixture = Fixture::start(name, Builder::default(), &clients(), seed);
     // The pack creates a base with objects, and an older file beside it.
     fixture.cluster.ctl(&["pack", "--wait"]).done();
+    wait_linked(&fixture.cluster, 2);
     fixture
 }
 

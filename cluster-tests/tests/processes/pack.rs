@@ -4,7 +4,7 @@
 use std::fs;
 
 use cluster_tests::clock::monotonic;
-use cluster_tests::cluster::{Builder, Cluster};
+use cluster_tests::cluster::{Builder, Cluster, Node};
 use cluster_tests::load::Load;
 use cluster_tests::python;
 use cluster_tests::status::Status;
@@ -37,6 +37,19 @@ fn wait_generation(cluster: &Cluster, number: u64) -> Status {
         (flipped && generation(&status) == number && status.is_healthy() && status.is_level())
             .then_some(status)
     })
+}
+
+/// Waits until the link of every node leads to the file of this generation or a later one. A pack may end before a slow
+/// node has that file, and a node reports its new generation before its disk has replaced the link.
+#[track_caller]
+pub fn wait_linked(cluster: &Cluster, number: u64) {
+    let linked = |node: &Node| -> Option<u64> {
+        let target = fs::read_link(node.file()).ok()?;
+        target.file_name()?.to_str()?.get(1..9)?.parse().ok()
+    };
+    cluster.wait_for("the link to the packed file on every node", PACK_S, |cluster| {
+        cluster.nodes.iter().all(|node| linked(node) >= Some(number)).then_some(())
+    });
 }
 
 fn hex(bytes: &[u8]) -> String {

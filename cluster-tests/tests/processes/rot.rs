@@ -14,6 +14,8 @@ use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::damage::{BLOCK, Damage, flip, offset_map, tail};
 use cluster_tests::fixture::{Fixture, Place, print};
 
+use crate::pack::wait_linked;
+
 /// Greater than any oid in the clients' file.
 const OIDS: u64 = 300;
 /// Objects in the base that is damaged, and the bytes of each.
@@ -115,8 +117,10 @@ fn heals(name: &str, seed: u64, what: &[Damage]) {
         loads += whom.iter().map(|i| load_everything(&fixture.cluster, *i)).sum::<usize>();
         fixture.wait_for_commits("commits with damaged files", 20);
         // A pack reads the whole file of each node, and so finds the damage in objects that no client has loaded.
-        fixture.cluster.ctl(&["pack", "--wait"]).done();
+        let packed = fixture.cluster.ctl(&["pack", "--wait"]).done().json();
         loads += (0..3).map(|i| load_everything(&fixture.cluster, i)).sum::<usize>();
+        // The next round must not damage an old file, which nobody reads any more.
+        wait_linked(&fixture.cluster, packed["generation"].as_u64().expect("the new generation"));
     }
     fixture.cluster.wait_for("every block to be repaired", 30, |cluster| {
         (sum(cluster, "blocks_unrepaired") == 0).then_some(())

@@ -11,6 +11,8 @@ use std::time::{Duration, Instant};
 use cluster_tests::cluster::Builder;
 use cluster_tests::fixture::{Fixture, Place, print};
 
+use crate::pack::wait_linked;
+
 const HEALTHY_WITHIN: u64 = 60;
 
 /// What the test does to the directory of a running node.
@@ -122,6 +124,7 @@ fn begin(name: &str, seed: u64) -> Fixture {
         let packed = status.nodes.iter().all(|node| node.generation == 2);
         (status.is_healthy() && packed).then_some(())
     });
+    wait_linked(&fixture.cluster, 2);
     fixture
 }
 
