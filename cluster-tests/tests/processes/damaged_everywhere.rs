@@ -169,7 +169,9 @@ fn the_same_damage_everywhere_is_kept_and_named_and_a_backup_repairs_it() {
         status.nodes.iter().all(|node| node.state.contains("no other node can")).then_some(status)
     });
     assert!(status.summary.contains("no node that answers has these bytes intact"), "{status:?}");
-    let repair = cluster.advice(1, "shelf repair");
+    // The advice is for the first node that has given up, and n2 learns only from a heartbeat that n1 has.
+    let repair = cluster.advice(1, "n1/current.durus --from BACKUP");
+    assert!(repair.starts_with("packmaster shelf repair "), "{repair}");
     cluster.kill(0);
     cluster.type_line(&repair.replace("BACKUP", backup.to_str().expect("a plain path"))).done();
     cluster.launch(0);
