@@ -36,10 +36,12 @@ fn long_run_a_master_whose_link_drops_large_packets_is_replaced() {
     cluster.net().drop_large_frames(old);
     client.commit(STORE_LARGE);
 
+    // The new master takes commits before Raft has recorded that it does. Until then the status names no master.
     let status = cluster.wait_for("the status to name the stall", SOON_S, |cluster| {
         cluster
             .try_status_of(other)
             .ok()
+            .filter(|status| status.master.is_some())
             .filter(|status| status.node(&name).state.contains("data does not flow"))
     });
     assert!(status.verdict == "degraded" && !status.node(&name).in_step, "{status:#?}");
