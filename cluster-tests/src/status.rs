@@ -46,6 +46,7 @@ pub struct Node {
     pub offset: u64,
     /// 40 hex digits.
     pub chain: String,
+    pub written_seq: u64,
     pub durable_seq: u64,
     pub committed_seq: u64,
     pub eligible: bool,
@@ -134,7 +135,10 @@ impl Status {
         let current = self.generation.as_ref().map(|generation| generation.number);
         let packing = self.pack.is_some() || self.pack_again.is_some();
         let place = |node: &Node| (node.generation, node.seq, node.offset, node.chain.clone());
-        let settled = |node: &Node| node.committed_seq == node.seq && node.durable_seq == node.seq;
+        // While the answering node syncs the last commit, only its `written_seq` may show that commit: the other rows
+        // come from heartbeats, which can be older.
+        let settled =
+            |node: &Node| [node.written_seq, node.durable_seq, node.committed_seq] == [node.seq; 3];
         let nodes: Vec<&Node> = self.nodes.iter().filter(|node| node.role != "witness").collect();
         !packing
             && nodes.iter().all(|node| settled(node) && Some(node.generation) == current)
