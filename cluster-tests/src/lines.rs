@@ -198,6 +198,8 @@ fn carry(mut from: TcpStream, mut to: Exit, line: Option<&Line>, over: &AtomicBo
             Ok(0) => break,
             Ok(len) => len,
             Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => continue,
+            // A read with a timeout is not restarted after a signal, such as the SIGCHLD of another test's process.
+            Err(e) if e.kind() == ErrorKind::Interrupted => continue,
             Err(_) => break,
         };
         if let Some(line) = line {
