@@ -20,9 +20,10 @@ FIRST_PORT = int(os.environ["FIRST_PORT"])
 
 def wait_for(condition):
     deadline = time.monotonic() + 30
-    while not condition():
+    while not (found := condition()):
         assert time.monotonic() < deadline, "waited for 30 s"
         time.sleep(0.02)
+    return found
 
 
 class Cluster:

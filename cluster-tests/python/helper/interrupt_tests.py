@@ -26,7 +26,7 @@ from durus.connection import Connection
 from durus.error import ConflictError, WriteConflictError
 from durus.persistent import Persistent
 from durus.persistent_list import PersistentList
-from fixtures import HOST, Cluster
+from fixtures import HOST, Cluster, wait_for
 from packmaster import ClientStorage, CommitOutcomeUnknown, ConnectionLost, Unavailable, transact
 
 MODULE = os.path.dirname(packmaster.__file__)
@@ -109,7 +109,7 @@ class Base(unittest.TestCase):
 
     def setUp(self) -> None:
         cluster.heal()
-        self.master = int(json.loads(cluster.ctl("status", "--output", "json").stdout)["master"][1:])
+        self.master = int(wait_for(lambda: json.loads(cluster.ctl("status", "--output", "json").stdout)["master"])[1:])
         self.address, self.slave = cluster.plain[self.master], (self.master + 1) % 3
         self.other = self.stock(self.address)
         self.other.root.update(counter=Cell(0), cells=PersistentList(Cell(0) for _ in range(4)))
@@ -369,6 +369,8 @@ class Signals(Base):
         script = os.path.join(os.path.dirname(__file__), "gevent_client.py")
         arguments = [nodes, cluster.dir / "certs/client-web", str(cluster.nodes[self.slave].pid)]
         subprocess.run([sys.executable, "-B", script, *arguments], check=True)
+        # The script has killed the node. Until its process has ended, `heal` would not start it again.
+        cluster.nodes[self.slave].wait()
 
 
 class Transact(Base):

@@ -10,7 +10,6 @@ import gc
 import logging
 import os
 import random
-import socket
 import subprocess
 import sys
 import tempfile
@@ -28,7 +27,7 @@ from durus.persistent import ComputedAttribute, Persistent
 from durus.persistent_dict import PersistentDict
 from durus.persistent_list import PersistentList
 from durus.utils import int8_to_str
-from fixtures import HOST, Relay, wait_for
+from fixtures import FIRST_PORT, HOST, Relay, wait_for
 from packmaster import ClientStorage, CommitOutcomeUnknown, ConnectionLost
 from packmaster.testing import Cluster
 
@@ -344,8 +343,7 @@ class Proxy(AnyCluster):
 class StockServer(AnyServer):
     @classmethod
     def setUpClass(cls) -> None:
-        with socket.create_server((HOST, 0)) as free:
-            cls.address = free.getsockname()
+        cls.address = (HOST, FIRST_PORT)
         options = [f"--file={directory}/stock.durus", f"--host={HOST}", f"--port={cls.address[1]}", "--logginglevel=50"]
         server = subprocess.Popen(["setpriv", "--pdeathsig", "KILL", sys.executable, "-m", "durus", "-s", *options])
         cls.addClassCleanup(server.wait)
