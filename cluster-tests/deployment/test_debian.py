@@ -172,7 +172,7 @@ def reload_and_rotate(site):
 def socket_activation(site):
     db2 = site.nodes[1]
     sh(db2, advised('debian.md', '## Socket activation'))
-    assert "systemd's socket 1" in journal(db2)
+    wait_for('the socket in the journal', lambda: "systemd's socket 1" in journal(db2))
     site.wait_healthy()
     # The new process waits until a client has connected.
     drop_in(db2, 'packmaster', "[Service]\nExecStartPre=sh -c 'until [ -e /run/go ]; do sleep 0.1; done'\n")
@@ -212,7 +212,7 @@ def watchdogs_and_proxy(site):
     writers = site.writers([app.path('/run/packmaster-proxy.sock')], 'proxy')
     wait_for('the name of its host', lambda: [it['name'].split(' (')[0] for it in site.status()['proxies']['connected']] == ['app'])
     sh(app, 'systemctl reload packmaster-proxy')
-    assert 'reloaded' in journal(app, 'packmaster-proxy')
+    wait_for('the reload in the journal', lambda: 'reloaded' in journal(app, 'packmaster-proxy'))
     writers.wait_for_progress()
     assert writers.check(site.addresses[0])['reconnects'] == 0
     time.sleep(1.5 * WATCHDOG_S)
