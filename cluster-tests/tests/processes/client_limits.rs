@@ -94,7 +94,10 @@ fn each_exceeded_limit_disconnects_the_client_and_is_logged_and_counted() {
     for (limit, bytes) in &offences {
         let mut offender = connect(to);
         let from = offender.address().to_string();
-        offender.send(bytes).expect("send");
+        // A first read would wait for a sync, and what is sent meanwhile would exceed `input_buffered_bytes_max`.
+        offender.sync().expect("sync");
+        // The node may close the connection before it has read everything.
+        let _ = offender.send(bytes);
         assert!(offender.is_closed_within(SOON), "{limit}: the client is still connected");
         is_said_and_counted(&cluster, limit, &from);
         assert!(matches!(bystander.load(1).expect("load"), Loaded::Record(_)), "{limit}");
@@ -160,12 +163,14 @@ fn commits_and_input_that_wait_for_a_slow_disk_are_limited() {
     let (mut second, second_from, second_data) = begin(2);
     let (mut ahead, ahead_from, _) = begin(3);
     cluster.nodes[0].slow_disk().set_ms(SLOW_MS);
-    let len =
-        |cluster: &Cluster| fs::metadata(cluster.nodes[0].file()).expect("measure the file").len();
-    let before = len(&cluster);
+    // The file may not grow, since the disk's thread may already wait in the sync of another file.
+    let appended = |cluster: &Cluster| {
+        cluster.ctl(&["status"]).json()["nodes"][0]["written_seq"].as_u64().expect("a seq")
+    };
+    let before = appended(&cluster);
     waits.send(&data).expect("send");
-    cluster.wait_for("the first commit to be written", 20, |cluster| {
-        (len(cluster) > before).then_some(())
+    cluster.wait_for("the first commit to be appended", 20, |cluster| {
+        (appended(cluster) > before).then_some(())
     });
     second.send(&second_data).expect("send");
     assert!(second.is_closed_within(SOON), "80 KiB of waiting commits were accepted");
