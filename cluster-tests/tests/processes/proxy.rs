@@ -214,7 +214,7 @@ fn listeners_have_their_rules_and_the_limits_of_the_node_apply_too() {
 
 #[test]
 fn only_the_certificate_of_a_proxy_is_let_in_and_it_allows_nothing_else() {
-    let mut cluster = Builder::default().tls().start();
+    let mut cluster = Builder::default().steady().tls().start();
     let certs = Certificates::open(&cluster.dir().join("certs"));
     let plain = Proxy::launch(&cluster, Command::new(packmaster()), &[]);
     wait_until(&cluster, "the reason", || {

@@ -6,11 +6,17 @@ use cluster_tests::binary::packmaster;
 use cluster_tests::client::{Client, Loaded};
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::proxy::Proxy;
+use serde_json::Value;
+
+use crate::strangers::page;
 
 const SOON_S: u64 = 30;
 
+/// Asks the HTTP port, since `proxy status` waits two seconds for each proxy that another test has frozen.
 fn count(proxy: &Proxy, kind: &str) -> u64 {
-    proxy.status()["syncs"][kind].as_u64().unwrap()
+    let answer = page(proxy.http, "/status");
+    let (_, body) = answer.split_once("\r\n\r\n").unwrap();
+    serde_json::from_str::<Value>(body).unwrap()["syncs"][kind].as_u64().unwrap()
 }
 
 /// A client of the master, which has created the root.
