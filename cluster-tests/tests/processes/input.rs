@@ -137,6 +137,7 @@ fn control_characters_reach_no_terminal_and_no_log() {
     cluster.wait_for("the hook's entry", 20, |cluster| {
         cluster.ctl(&["history"]).stdout.find("done in attempt")
     });
+    cluster.wait_logged(0, "hook done", 1);
     let file = cluster.nodes[0].file().display().to_string();
     let mut texts = vec![cluster.nodes[0].log_text()];
     for format in ["", "--json"] {

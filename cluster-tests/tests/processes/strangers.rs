@@ -157,9 +157,11 @@ fn a_copy_of_a_node_does_not_displace_it_and_is_reported() {
 
 #[test]
 fn files_of_a_node_are_readable_for_its_own_user_only() {
-    let cluster = Cluster::start();
+    let mut cluster = Cluster::start();
     let mode =
         |path: &Path| std::fs::metadata(path).expect("read the mode").permissions().mode() & 0o777;
+    // A running node may rename a temporary file after it was listed.
+    (0..3).for_each(|node| cluster.stop(node));
     for node in &cluster.nodes {
         assert_eq!(mode(&node.data), 0o700);
         for entry in std::fs::read_dir(&node.data).expect("read the directory").flatten() {
@@ -167,5 +169,6 @@ fn files_of_a_node_are_readable_for_its_own_user_only() {
             assert_eq!(mode(&entry.path()), wanted, "{}", entry.path().display());
         }
     }
+    (0..3).for_each(|node| cluster.cont(node));
     cluster.finish();
 }
