@@ -121,7 +121,7 @@ fn long_run_nodes_of_release_0_2_give_a_backup_only_with_a_majority() {
     let Some(previous) = release(RELEASE_0_2) else {
         return print("SKIPPED: upgrade: this checkout lacks the commit of the previous release");
     };
-    let mut cluster = Builder::default().binary(&previous).start();
+    let mut cluster = Builder::default().steady().binary(&previous).start();
     let dir = directory(&cluster, "out");
     commit(&cluster, 5, 10);
     let mut newest = String::new();
