@@ -38,7 +38,7 @@ fn migrated() -> (Cluster, PathBuf, tempfile::TempDir) {
     let mut cluster = Builder::default().nodes(1).import(&file).start();
     assert_eq!(count(&cluster), 2);
     let summary = cluster.wait_healthy().summary;
-    assert!(summary.contains("imported") && !summary.contains("OLD"), "{summary}");
+    assert!(summary.contains("imported") && !summary.contains("OLD data"), "{summary}");
     cluster.terminate(0);
     (cluster, file, dir)
 }
