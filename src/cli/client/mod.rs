@@ -26,7 +26,7 @@ pub(crate) use greeting::{GreetingError, greet, hello};
 use packmaster_core::admin::history::History;
 use packmaster_core::admin::model::{STARTING, Status};
 use packmaster_core::admin::words::NodeRole;
-use packmaster_core::control::NO_MASTER;
+use packmaster_core::control::ELECTION_REFUSALS;
 use packmaster_proto::admin;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest, Outcome};
@@ -39,7 +39,7 @@ use serde::de::DeserializeOwned;
 const OTHERS_MAX: Duration = Duration::from_millis(500);
 /// A node that greets but does not send its status within this time is skipped.
 const READING_MAX: Duration = Duration::from_secs(3);
-/// A request that is refused because no master is serving is repeated for this long, at this interval.
+/// A request that is refused because of an election is repeated for this long, at this interval.
 const ELECTION_MAX: Duration = Duration::from_secs(3);
 const ELECTION_POLL: Duration = Duration::from_millis(100);
 
@@ -157,7 +157,8 @@ impl Client {
         loop {
             match self.reply_to(verb.clone(), changes).and_then(accepted) {
                 Err(Failure::Refused(why))
-                    if why.starts_with(NO_MASTER) && Instant::now() < deadline =>
+                    if ELECTION_REFUSALS.iter().any(|start| why.starts_with(start))
+                        && Instant::now() < deadline =>
                 {
                     thread::sleep(ELECTION_POLL)
                 }

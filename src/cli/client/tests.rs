@@ -152,8 +152,10 @@ fn refusing(refusals: usize, why: String) -> FakeNode {
 fn a_request_that_meets_an_election_waits_for_the_master() {
     let pack = || Verb::Pack(admin::Pack::default());
     for ask in [Client::change, Client::look] {
-        let electing = refusing(1, format!("{NO_MASTER}; see the status"));
-        assert_eq!(ask(&client(&[&electing.address]), pack()).unwrap().message, "accepted");
+        for start in ELECTION_REFUSALS {
+            let electing = refusing(1, format!("{start}; see the status"));
+            assert_eq!(ask(&client(&[&electing.address]), pack()).unwrap().message, "accepted");
+        }
 
         let busy = refusing(1, "a restore is in progress".into());
         assert!(matches!(ask(&client(&[&busy.address]), pack()), Err(Failure::Refused(_))));
@@ -162,7 +164,8 @@ fn a_request_that_meets_an_election_waits_for_the_master() {
 
 #[test]
 fn the_wait_for_a_master_ends_with_the_refusal() {
-    let node = refusing(usize::MAX, NO_MASTER.into());
+    let [no_master, ..] = ELECTION_REFUSALS;
+    let node = refusing(usize::MAX, no_master.into());
     let failure = client(&[&node.address]).change(Verb::Pack(admin::Pack::default())).unwrap_err();
-    assert!(matches!(&failure, Failure::Refused(why) if why == NO_MASTER), "{failure}");
+    assert!(matches!(&failure, Failure::Refused(why) if why == no_master), "{failure}");
 }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::controller::{Controller, ControllerAction, ControllerView, name};
 use super::hold_down::ElectionRateLimiter;
 use super::progress::lacks_little;
-use crate::control::Refusal;
+use crate::control::{NO_SUCCESSOR, Refusal};
 use crate::delays::{DRAIN_AGAIN_MS, IDLE_MS, PROPOSE_AGAIN_MS, RetryTimer, SCHEDULE_MISSED_MS};
 use crate::types::{NodeId, Now};
 
@@ -31,7 +31,7 @@ pub fn may_drain(view: &ControllerView<'_>, node: NodeId) -> Result<(), Refusal>
     let is_master = view.state.master().is_some_and(|(master, _)| master == node);
     if is_master && view.best_in_step(node, |id| view.is_in_service(id)).is_none() {
         return Err(format!(
-            "no node can take over from {} now: a node must be in sync, and neither drained nor paused. See \
+            "{NO_SUCCESSOR} from {} now: a node must be in sync, and neither drained nor paused. See \
              `packmaster ctl status`",
             name(view, node)
         )

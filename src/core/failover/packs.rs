@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::controller::{Controller, ControllerAction, ControllerView, name};
 use crate::control::PackObstacle;
 use crate::control::{
-    ElectionPhase, LastPackEnd, Member, NO_MASTER, Pack, Refusal, Role, Settings,
+    ElectionPhase, LastPackEnd, Member, NO_MASTER, Pack, Refusal, Role, Settings, TOO_FEW_IN_SYNC,
 };
 use crate::delays::{BUILDER_PATIENCE_MS, PACK_TURN_AGAIN_MS, RetryTimer};
 use crate::policy::{disk_space, eligible};
@@ -580,7 +580,7 @@ pub fn preflight(view: &ControllerView<'_>) -> Result<(), Refusal> {
     }
     if healthy < majority(voters.len()) {
         return Err(format!(
-            "only {healthy} of {} nodes are in sync; `packmaster ctl status` shows why",
+            "{TOO_FEW_IN_SYNC}: only {healthy} of {}; `packmaster ctl status` shows why",
             voters.len()
         )
         .into());

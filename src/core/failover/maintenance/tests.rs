@@ -48,7 +48,8 @@ fn a_drained_master_stays_until_a_node_in_service_is_in_step() {
     let mut fixture = ControllerFixture::new();
     fixture.pause_for_an_hour(2);
     fixture.beat(3).in_step = false;
-    assert!(fixture.view(|_, view| may_drain(view, NodeId(1))).is_err());
+    let refusal = fixture.view(|_, view| may_drain(view, NodeId(1))).unwrap_err();
+    assert!(refusal.0.starts_with(NO_SUCCESSOR), "{refusal}");
     fixture.drain(1);
     assert_eq!(fixture.decided_after(0), "");
     fixture.beat(3).in_step = true;

@@ -354,7 +354,7 @@ fn impossible_packs_are_refused_with_the_reason() {
         it.beat(2).in_step = false;
         it.beat(3).in_step = false;
     });
-    assert!(alone.contains("only 1 of 3 nodes are in sync"), "{alone}");
+    assert!(alone.starts_with("too few nodes are in sync: only 1 of 3"), "{alone}");
     assert_eq!(fixture.view(|_, view| preflight(view)), Ok(()));
 }
 
