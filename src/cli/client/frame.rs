@@ -62,10 +62,16 @@ pub(crate) fn receive_next<M: Message + Default>(
     stream: &mut impl Read,
 ) -> Result<Option<M>, ConnectionError> {
     let mut len = [0; 4];
-    match stream.read(&mut len[..1])? {
-        0 => return Ok(None),
-        _ => stream.read_exact(&mut len[1..])?,
+    loop {
+        match stream.read(&mut len[..1]) {
+            Ok(0) => return Ok(None),
+            Ok(_) => break,
+            // Linux interrupts a read that has a timeout when the process is stopped and continued (Ctrl-Z, `fg`).
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            Err(error) => return Err(error.into()),
+        }
     }
+    stream.read_exact(&mut len[1..])?;
     let len = u32::from_be_bytes(len) as usize;
     if len > FRAME_LEN_MAX {
         return Err(ConnectionError::TooLong(len));

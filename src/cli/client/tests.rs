@@ -1,4 +1,4 @@
-use std::io::Write;
+use std::io::{self, Read, Write};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::*;
@@ -134,6 +134,27 @@ fn something_else_on_the_port_is_recognised() {
     });
     let failure = client(&[&address]).status().unwrap_err();
     assert!(failure.to_string().contains("not a packmaster node"), "{failure}");
+}
+
+/// Fails once, as a socket with a timeout does after Ctrl-Z and `fg`, and then has no more data.
+struct InterruptedOnce(bool);
+
+impl Read for InterruptedOnce {
+    fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+        if std::mem::replace(&mut self.0, true) {
+            Ok(0)
+        } else {
+            Err(io::ErrorKind::Interrupted.into())
+        }
+    }
+}
+
+#[test]
+fn an_interrupted_wait_for_a_reply_continues() {
+    let (reply, mut sent) = (FakeNode::done(7, "accepted"), Vec::new());
+    frame::send(&mut sent, &reply).unwrap();
+    let mut stream = InterruptedOnce(false).chain(&sent[..]);
+    assert_eq!(frame::receive::<AdminReply>(&mut stream).unwrap(), reply);
 }
 
 /// A node that refuses the first `refusals` requests with this message.
