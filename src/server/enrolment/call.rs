@@ -36,9 +36,11 @@ pub(crate) fn call_node(
     name: Option<&str>,
     request: node_request::Kind,
 ) -> Result<Reply> {
-    // To answer a `CallBack`, the other node must make a call of its own, so the time limit is longer.
-    let is_nested = matches!(request, node_request::Kind::CallBack(_));
-    let within = if is_nested { ANSWER_WITHIN } else { CONNECT_WITHIN };
+    let within = match request {
+        // To answer these, the other node must make a call of its own, or sync several files.
+        node_request::Kind::CallBack(_) | node_request::Kind::StoreCaKey(_) => ANSWER_WITHIN,
+        _ => CONNECT_WITHIN,
+    };
     let request = NodeRequest { kind: Some(request) };
     Ok(answer(address, exchange(address, tls, name, &request, within))?.0)
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 
+use cluster_tests::disks::SlowDisk;
 use packmaster::admin::model::Status;
 
 use super::hosts::{APP, Hosts, wait_for};
@@ -179,6 +180,32 @@ fn a_copy_of_the_key_that_cannot_be_used_is_named_and_replaced() {
     hosts.wait_until(0, "no warning", |status| {
         status.next.is_empty() && !status.summary.contains("CA key")
     });
+}
+
+#[test]
+fn an_invitation_waits_for_a_key_holder_that_pauses() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let (first, _second) = (hosts.serve(), hosts.join(0, 1));
+    hosts.advice(1, "alone has the key");
+    let pid = first.pid();
+    hosts.type_in(0, &format!("kill -STOP {pid}"));
+    hosts.wait_until(1, "the silence", |status| !status.nodes[0].answering);
+    let line = hosts.type_in(1, &format!("(sleep 0.5; kill -CONT {pid}) & packmaster invite"));
+    assert!(line.starts_with("packmaster join "), "{line}");
+}
+
+#[test]
+#[ignore = "the long run"]
+fn long_run_the_key_is_copied_to_a_member_with_a_slow_disk() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let (_first, disk) = (hosts.serve(), SlowDisk::make(hosts.path(1, "delay")).unwrap());
+    let variables = disk.environment().map(|(name, path)| format!("{name}='{}'", path.display()));
+    let join = hosts.type_in(0, "packmaster invite");
+    let second = hosts.start(1, &format!("env {} {join}", variables.join(" ")));
+    second.wait_for_text("Ready: ");
+    let copy = hosts.advice(0, "alone has the key");
+    disk.set_ms(500);
+    assert!(hosts.type_in(0, &copy).contains("n1, n2 have its key"));
 }
 
 #[test]

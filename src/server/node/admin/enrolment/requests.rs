@@ -30,6 +30,11 @@ use crate::node::admin::admin_gateway::AdminGateway;
 use crate::security::entry;
 use crate::system::lock;
 
+/// How long an order waits for a master, since `invite` often follows `serve` or `service` at once.
+const START_MAX: Duration = Duration::from_secs(5);
+/// How long an order waits for a silent member that it needs. A busy host pauses its processes now and then.
+const PAUSE_MAX: Duration = Duration::from_secs(3);
+
 pub(in crate::node) async fn answer_administrator(
     gateway: &AdminGateway,
     request: &AdminRequest,
@@ -61,10 +66,12 @@ async fn carry_out(
     if let Some(Kind::Invite(invite)) = &order.kind {
         become_reachable(this, gateway, &invite.advertise, &order.asked_by).await?;
     }
-    let status = status(gateway).await?;
+    let needs_key = matches!(order.kind, Some(Kind::Invite(_))) || !order.copy_key_to.is_empty();
+    let status = status_when(gateway, PAUSE_MAX, |status| {
+        !needs_key || !lacks_member(status, &order.copy_key_to)
+    })
+    .await?;
     this.blocking(move |this| {
-        let needs_key =
-            matches!(order.kind, Some(Kind::Invite(_))) || !order.copy_key_to.is_empty();
         if !needs_key || lock(&this.issuer).has_key() {
             return match (carry_out_here(this, &order, &status)?, &order.kind) {
                 (Value::Bool(false), Some(Kind::Withdraw(name))) => refuse(format!(
@@ -228,12 +235,24 @@ fn no_holder(status: &Status) -> Result<Value> {
     ))
 }
 
-/// The status after waiting up to 5 s for a master, since `invite` often follows `serve` or `service` at once.
-async fn status_with_master(gateway: &AdminGateway) -> Result<Status> {
-    let until = Instant::now() + Duration::from_secs(5);
+/// Whether all members with the CA key are silent, or the member that is to get the key.
+fn lacks_member(status: &Status, copy_key_to: &str) -> bool {
+    let has_holder =
+        status.authority.as_ref().is_some_and(|authority| !authority.holders.is_empty());
+    (has_holder && running_holders(status).next().is_none())
+        || status.node(copy_key_to).is_some_and(|node| !node.answering)
+}
+
+/// The first status that `is_ready` accepts, or the status after `patience`.
+async fn status_when(
+    gateway: &AdminGateway,
+    patience: Duration,
+    is_ready: impl Fn(&Status) -> bool,
+) -> Result<Status> {
+    let until = Instant::now() + patience;
     loop {
         let status = status(gateway).await?;
-        if status.master.is_some() || Instant::now() >= until {
+        if is_ready(&status) || Instant::now() >= until {
             return Ok(status);
         }
         sleep(Duration::from_millis(20)).await;
@@ -250,7 +269,7 @@ async fn become_reachable(
     if advertise.is_empty() && !this.blocking(|this| Ok(this.home.note()?.is_private)).await? {
         return Ok(());
     }
-    let status = status_with_master(gateway).await?;
+    let status = status_when(gateway, START_MAX, |status| status.master.is_some()).await?;
     let own = status.own().filter(|_| status.master.is_some());
     let Some((name, (present, port))) =
         own.and_then(|own| Some((own.name.clone(), host_and_port(&own.addresses.peer)?)))
