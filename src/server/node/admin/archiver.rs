@@ -306,8 +306,9 @@ impl ArchiveUploader {
             }
             let older_objects = self.writer.older_objects();
             let before = std::mem::replace(&mut self.older_objects, older_objects);
-            needs_review |=
-                older_objects.is_none() || before.is_some_and(|_| before != older_objects);
+            // The first count after a new folder counts as a change: objects may have vanished since its review began.
+            let has_changed = self.current.is_some() && before != older_objects;
+            needs_review |= older_objects.is_none() || has_changed;
         }
         let last =
             LastTransaction::read(newest.len, |offset, buf| newest.file.read_at(offset, buf))?;
