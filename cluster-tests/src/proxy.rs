@@ -18,7 +18,7 @@ pub struct Proxy {
     pub http: SocketAddr,
     pub socket: String,
     pub child: Child,
-    /// An address at which it listens. Without one, `proxy status` would also wait for the frozen proxies of other
+    /// An address at which it listens. Without one, `proxy status` would also report the frozen proxies of other
     /// tests.
     pub listener: String,
     log: PathBuf,

@@ -146,6 +146,7 @@ fn send(to: SocketAddr, nonsense: &Nonsense) -> SocketAddr {
         match stream.read(&mut buffer) {
             Ok(0) => return from,
             Ok(_) => {}
+            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
             Err(error) => {
                 let waited = matches!(
                     error.kind(),

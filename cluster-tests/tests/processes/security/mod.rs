@@ -350,10 +350,8 @@ fn admin_connection(cluster: &Cluster, i: usize, certificate: &Path) -> Stream {
 /// Whether the node ends this connection within `seconds`.
 fn ends_within(stream: &mut Stream, seconds: u64) -> bool {
     stream.set_read_timeout(Duration::from_secs(seconds)).expect("set a timeout");
-    match stream.read(&mut [0]) {
-        Err(error) => !matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut),
-        Ok(len) => len == 0,
-    }
+    let has_waited = |kind| matches!(kind, ErrorKind::WouldBlock | ErrorKind::TimedOut);
+    stream.read_exact(&mut [0]).is_err_and(|error| !has_waited(error.kind()))
 }
 
 #[test]
