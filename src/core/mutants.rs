@@ -135,6 +135,7 @@ mutants! {
     // Raft.
     RaftUnsynced: "Raft records are durable before their messages are sent", "tikv #8381";
     RaftSendsEarly: "Raft messages wait for their records", "tikv #8381";
+    CampaignWithoutBackoff: "after each failed Raft election, the next one gets more time", "packmaster 0.3.0";
     UnknownBoundCounts: "a lost file counts with what it may have contained, not with what is left",
         "packmaster: two of three damaged";
     FloorNotHeld: "the greatest bound of an election is in an undamaged file", "packmaster: two of three damaged";

@@ -299,6 +299,7 @@ impl MutantTestSetup {
             M::StallElectsInVain => Options::with_hindrance(StallScenario::Everybody),
             M::LocalMasterReplaced => Options::with_hindrance(StallScenario::LocalMaster),
             M::SlowLineIsStalled => Options::with_hindrance(StallScenario::SlowLine),
+            M::CampaignWithoutBackoff => Options::with_hindrance(StallScenario::SlowVotes),
             M::PackWithoutPatience => Options::with_hindrance(StallScenario::Pauses),
             // These need machines with limited speeds. The situations for these rules occur at the end of a run.
             M::ToldWhatItNeverHad | M::ToldAllAtOnce => Options {

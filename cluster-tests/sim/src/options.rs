@@ -23,6 +23,8 @@ pub enum StallScenario {
     SlowLine,
     /// The master pauses in every attempt of a pack.
     Pauses,
+    /// The Raft leader fails while every record of the Raft logs takes long to sync.
+    SlowVotes,
 }
 
 #[derive(Clone, Debug)]

@@ -103,6 +103,8 @@ pub struct World {
     loss_permille: u64,
     twice_permille: u64,
     lag_us: u64,
+    /// Every record of a Raft log takes this much longer.
+    raft_lag_us: u64,
     late: LateMessages,
     /// The rate of each lane in bytes per second. `None`: unlimited.
     narrow: Option<u64>,
@@ -260,6 +262,7 @@ impl World {
             loss_permille: 0,
             twice_permille: 0,
             lag_us: 0,
+            raft_lag_us: 0,
             late: LateMessages::default(),
             narrow: None,
             besieged: false,

@@ -99,7 +99,7 @@ impl World {
             return;
         }
         process.raft_busy = true;
-        let after = self.rng.delay(20, 3000) * slow;
+        let after = self.rng.delay(20, 3000) * slow + self.raft_lag_us;
         self.at(after, Event::RaftRun { node, life });
     }
 

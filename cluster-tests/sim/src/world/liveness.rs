@@ -51,7 +51,7 @@ impl World {
     pub(super) fn make_well(&mut self) {
         self.loss_permille = 0;
         self.twice_permille = 0;
-        self.lag_us = 0;
+        (self.lag_us, self.raft_lag_us) = (0, 0);
         self.late = LateMessages::default();
         self.widen();
         for node in 0..self.hosts.len() {

@@ -29,6 +29,10 @@ const SLOW_COMMIT_BYTES: usize = 30_000;
 /// Length of a pause of the master, longer than the limit for silence. A pack must end within `PAUSES_MAX` pauses.
 const PAUSE_US: u64 = 700_000;
 const PAUSES_MAX: usize = 6;
+/// Times for one record of a Raft log. Two such syncs take longer than the first timeout of a Raft election.
+const SLOW_RECORD_US: [u64; 3] = [70_000, 150_000, 250_000];
+/// A failover may take this many slow records in addition to `BOUND_US`.
+const FAILOVER_RECORDS_MAX: u64 = 20;
 
 impl World {
     pub(super) fn last_hindrance(&mut self) {
@@ -51,6 +55,7 @@ impl World {
             StallScenario::LocalMaster => self.obstruct_local_master(master),
             StallScenario::SlowLine => self.slow_down(master),
             StallScenario::Pauses => self.pause_during_pack(),
+            StallScenario::SlowVotes => self.lose_leader_with_slow_logs(),
         }
         self.make_well();
         self.check_liveness_with(7200);
@@ -279,6 +284,31 @@ impl World {
         }
         self.besieged = false;
         self.count("slow line tolerated");
+    }
+
+    /// Ends the Raft leader while all Raft logs are slow, and checks that the others elect a leader and a master.
+    fn lose_leader_with_slow_logs(&mut self) {
+        let leads = |world: &World, node: usize| {
+            world.hosts[node].process.is_some() && world.ledger.says(node).leads
+        };
+        let writers = self.start_writers();
+        let leader = (0..self.hosts.len()).find(|node| leads(self, *node));
+        let leader = leader.expect("a healthy cluster has a Raft leader");
+        let others = self.others_than(leader);
+        self.raft_lag_us = SLOW_RECORD_US[self.rng.index(SLOW_RECORD_US.len())];
+        let bound_us = BOUND_US + FAILOVER_RECORDS_MAX * self.raft_lag_us;
+        // Without power the port stays silent. Otherwise the others find it closed, and campaign at once.
+        let loses_power = self.rng.chance(500);
+        self.dies(leader, loses_power, 3 * bound_us);
+        let has_leader = |world: &World| others.iter().any(|node| leads(world, *node));
+        assert!(
+            self.write_until(&writers, bound_us, has_leader)
+                && self.commits_within(&writers, &others, bound_us),
+            "violated CommitsResume: no failover while a Raft record takes {} us;{}",
+            self.raft_lag_us,
+            self.ledger.describe()
+        );
+        self.count("failover with slow Raft logs");
     }
 
     /// Pauses the master whenever a pack has begun, and checks that a pack completes anyway.

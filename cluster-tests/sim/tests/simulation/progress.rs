@@ -9,6 +9,7 @@ short_and_long!(
     a_slave_whose_data_does_not_flow_is_not_in_step,
     no_election_is_held_that_would_not_help,
     a_pack_ends_although_the_master_pauses,
+    a_leader_is_elected_although_votes_are_slow,
     obstacles_among_other_faults_lose_nothing
 );
 
@@ -56,6 +57,11 @@ fn no_election_is_held_that_would_not_help(length: Length) {
 fn a_pack_ends_although_the_master_pauses(length: Length) {
     let total = length.run(1, 4, |seed| of_any_size(StallScenario::Pauses, seed));
     length.demand(&total, &["pack cancelled by an election", "pack ends in spite of pauses"]);
+}
+
+fn a_leader_is_elected_although_votes_are_slow(length: Length) {
+    let total = length.run(2, 12, |seed| of_any_size(StallScenario::SlowVotes, seed));
+    length.demand(&total, &["failover with slow Raft logs"]);
 }
 
 fn obstacles_among_other_faults_lose_nothing(length: Length) {

@@ -9,6 +9,7 @@ use packmaster_proto::control::{
 use prost::Message;
 
 use super::Consensus;
+use super::backoff::CampaignBackoff;
 use crate::control::{self, ElectionPhase, INSTALL_NEWER, Refusal, Settings, State};
 use crate::delays::{
     CAMPAIGN_STEP_MS, COMMIT_INDEX_WAIT_MS, PROPOSE_AGAIN_MS, RetryTimer, YIELD_AGAIN_MS,
@@ -221,6 +222,20 @@ fn replace_dead_leader(cx: &mut Context) {
         cx.raft.driver.campaign();
         let again = CAMPAIGN_STEP_MS * 1000 * (voters.len() as u64 + 1);
         cx.raft.campaign_due_us = Some(cx.now.mono_us + again);
+    }
+}
+
+/// Postpones this node's next campaign if elections have failed.
+fn back_off(cx: &mut Context) {
+    let term = cx.raft.driver.term();
+    if cx.raft.driver.leader().is_some() {
+        cx.raft.backoff = CampaignBackoff::reset(term);
+    } else if cx.raft.backoff.is_new(term) {
+        let voters = cx.control.raft_voters();
+        let rank = voters.iter().filter(|id| **id < cx.setup.id).count();
+        cx.raft.backoff.begin(term, rank, voters.len(), cx.now);
+        let until_us = cx.raft.backoff.until_us();
+        cx.raft.campaign_due_us = cx.raft.campaign_due_us.map(|due_us| due_us.max(until_us));
     }
 }
 
@@ -507,11 +522,12 @@ pub fn known_command(index: u64, bytes: &[u8], cx: &mut Context) -> Option<Comma
 
 /// Counts Raft's ticks, replaces a leader whose process is gone, and resigns if this node's disk hangs.
 pub fn poll_raft_clock(cx: &mut Context) {
+    back_off(cx);
     if cx.now.mono_us >= cx.raft.tick_due_us {
         peers::look_for_overdue((cx.now.mono_us - cx.raft.tick_due_us) / 1000, cx);
         peers::check_flow(cx);
         // Without ticks this node never campaigns.
-        if !voter::is_silent(cx) {
+        if !voter::is_silent(cx) && cx.now.mono_us >= cx.raft.backoff.until_us() {
             cx.raft.driver.tick();
         }
         // A late tick counts as one tick, so that the time for which the process was suspended does not count towards

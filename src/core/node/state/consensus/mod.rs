@@ -1,11 +1,13 @@
 //! The Raft driver of this node, and the times of its periodic work.
 
+mod backoff;
 mod control;
 mod proposal;
 
 use packmaster_proto::control::Command;
 use serde::{Deserialize, Serialize};
 
+use self::backoff::CampaignBackoff;
 pub use self::{control::*, proposal::*};
 use crate::delays::RetryTimer;
 use crate::raft::Driver;
@@ -17,6 +19,7 @@ pub struct Consensus {
     driver: Driver,
     tick_due_us: u64,
     campaign_due_us: Option<u64>,
+    backoff: CampaignBackoff,
     /// When a record was last given to the disk; None once the disk has answered.
     persist_since: Option<Now>,
     /// When Raft last had nothing more to give to the disk.
@@ -38,6 +41,7 @@ pub struct Consensus {
 impl Consensus {
     pub fn new(driver: Driver, now: Now) -> Consensus {
         Consensus {
+            backoff: CampaignBackoff::reset(driver.term()),
             driver,
             tick_due_us: now.mono_us,
             campaign_due_us: None,
