@@ -254,6 +254,9 @@ def own_archive(play, prometheus):
         play.wait_healthy()
         play.type('ctl pack --wait')
         wait_for('the next folder', lambda count=count: len(folders()) == count)
+    # The archiver still writes to a folder after it has begun the next one, and would create the folder again.
+    seq = max(node['committed_seq'] for node in play.status()['nodes'])
+    wait_for('the newest commit in the archive', lambda: (archive()['seq'] or 0) >= seq)
     prometheus.expect_none()
     middle = folders()[1]
     middle.rename(play.home / 'lost')
