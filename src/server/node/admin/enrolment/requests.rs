@@ -235,7 +235,7 @@ fn no_holder(status: &Status) -> Result<Value> {
     ))
 }
 
-/// Whether all members with the CA key are silent, or the member that is to get the key.
+/// Whether no holder of the CA key answers, or the member `copy_key_to` does not answer.
 fn lacks_member(status: &Status, copy_key_to: &str) -> bool {
     let has_holder =
         status.authority.as_ref().is_some_and(|authority| !authority.holders.is_empty());
