@@ -13,10 +13,11 @@
 //! A handle belongs to the process that opened it, and fails after that process has ended. A *fuse* ends a process in
 //! the middle of an operation: after a number of further changes every call fails.
 //!
-//! Other faults have modules of their own: `loss` (what a power failure leaves), `trouble` (errors, no space), `damage`
-//! (flipped bits, misdirected writes, older images, an empty disk), and `memory` (errors above the verification of
-//! reads).
+//! Other faults have modules of their own: `loss` (what a power failure leaves), `trouble` (errors, no space),
+//! `capacity` (a limited size), `damage` (flipped bits, misdirected writes, older images, an empty disk), and `memory`
+//! (errors above the verification of reads).
 
+mod capacity;
 pub mod crash;
 mod damage;
 mod loss;
@@ -525,6 +526,8 @@ impl DiskFile for SimFile {
             (disk_state.part_of(data), Err(trouble::failed("write", &self.name)))
         } else if grows && disk_state.is_full() {
             (disk_state.part_of(data), Err(trouble::no_space("write", &self.name)))
+        } else if let Some(part) = disk_state.fitting_part(len, offset as usize, data) {
+            (part, Err(trouble::no_space("write", &self.name)))
         } else {
             (data, Ok(()))
         };

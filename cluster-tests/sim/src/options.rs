@@ -125,6 +125,8 @@ pub struct Options {
     pub late_beats: bool,
     /// The speeds of links, disks and processors. `None`: all are unlimited, so the size of data costs no time.
     pub physics: Option<ThroughputLimits>,
+    /// The size of each disk in bytes. `None`: disks have no limit.
+    pub disk_bytes: Option<u64>,
 }
 
 impl Default for Options {
@@ -178,6 +180,7 @@ impl Default for Options {
             starving: false,
             late_beats: false,
             physics: None,
+            disk_bytes: None,
         }
     }
 }

@@ -219,6 +219,9 @@ impl World {
                 image_whole: false,
             })
             .collect();
+        for host in &hosts {
+            host.medium.lock().set_capacity(options.disk_bytes);
+        }
         let schedule = Schedule::new(&mut rng, options);
         let equal = rng.chance(500);
         let priorities = (0..nodes).map(|_| if equal { 0 } else { rng.below(3) as i64 }).collect();

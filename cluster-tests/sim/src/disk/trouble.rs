@@ -9,6 +9,7 @@ use std::io;
 
 use packmaster_core::storage::DiskError;
 
+use super::capacity::Capacity;
 use super::{DiskState, SECTOR, apply_name};
 use crate::rng::Rng;
 
@@ -44,17 +45,19 @@ pub(super) struct DiskFaults {
     /// Each error affects an operation after this number of others of its kind.
     armed: Vec<(Error, u32)>,
     room: FreeSpace,
+    /// None: the disk has no limit.
+    pub(super) capacity: Option<Capacity>,
     /// Whether a read has ever failed or been misdirected.
     has_misread: bool,
-    /// Whether space has ever been short.
-    was_short: bool,
+    /// Whether space has ever been short or limited.
+    pub(super) was_short: bool,
     /// The number of bases that will still be built wrong. The next field says whether any base already was.
     spoils: u32,
     has_spoilt: bool,
     /// The next read returns bytes from another place.
     wrong_place: bool,
     /// The error that has affected the present process.
-    hurt: Option<&'static str>,
+    pub(super) hurt: Option<&'static str>,
     /// A failed sync keeps the first writes in order, without holes.
     in_order: bool,
     dice: Rng,
@@ -65,6 +68,7 @@ impl DiskFaults {
         DiskFaults {
             armed: Vec::new(),
             room: FreeSpace::Enough,
+            capacity: None,
             was_short: false,
             has_misread: false,
             spoils: 0,
@@ -171,7 +175,7 @@ impl DiskState {
 
     pub(super) fn free_bytes(&self) -> u64 {
         match self.troubles.room {
-            FreeSpace::Enough => FREE_BYTES,
+            FreeSpace::Enough => self.capacity_left().unwrap_or(FREE_BYTES),
             FreeSpace::Little | FreeSpace::None => FREE_BYTES_FULL,
         }
     }
