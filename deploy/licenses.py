@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Prints the licences of the Rust libraries that are linked into packmaster, for those who pass the program on. Needs cargo.
 
-LIBRARY-LICENSES.txt has its output, so that a wheel can be built without it. .ci/wheel compares the two.
+LIBRARY-LICENSES.txt has its output, so that a wheel can be built without it. .ci/stages/wheel compares the two.
 """
 import json
 import re

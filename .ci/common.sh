@@ -1,0 +1,81 @@
+# What .ci/run, .ci/full and their stages share. It changes to the top of the repository.
+# shellcheck shell=bash
+cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
+
+# Outside of the checkout, so that what does not change between two runs on one machine is built once.
+CARGO_TARGET_DIR=$(realpath -m "${CARGO_TARGET_DIR:-${XDG_CACHE_HOME:-$HOME/.cache}/packmaster-ci}")
+export CARGO_TARGET_DIR
+mkdir -p "$CARGO_TARGET_DIR"
+# Nothing here is built a second time after a change.
+export CARGO_INCREMENTAL=0
+
+step() { printf '%s  %s\n' "$(date +%H:%M:%S)" "$*"; }
+
+# Runs the named stages until one fails, and prints how long each took.
+run_stages() {
+    local stage began durations=()
+    for stage; do
+        if [[ $stage == */* || ! -f .ci/stages/$stage ]]; then
+            echo "there is no stage '$stage'; the stages are: $(cd .ci/stages && echo *)" >&2
+            exit 2
+        fi
+    done
+    for stage; do
+        step "stage $stage"
+        began=$SECONDS
+        bash ".ci/stages/$stage" || { echo "the stage $stage has failed" >&2; exit 1; }
+        durations+=("$((SECONDS - began)) s  $stage")
+    done
+    step "all passed"
+    printf '%s\n' "${durations[@]}"
+}
+
+as_root() { if [ "$(id -u)" = 0 ]; then "$@"; else sudo "$@"; fi; }
+
+install_packages() {
+    as_root apt-get update -qq
+    as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@"
+}
+
+# Each argument is PROGRAM:PACKAGE[,PACKAGE...]. Installs the Debian packages of the programs that are missing.
+need_programs() {
+    local need packages missing=()
+    for need; do
+        IFS=, read -ra packages <<<"${need#*:}"
+        PATH=$PATH:/usr/sbin command -v "${need%%:*}" >/dev/null || missing+=("${packages[@]}")
+    done
+    [ "${#missing[@]}" = 0 ] || install_packages "${missing[@]}"
+}
+
+need_python() {
+    python3 -c 'import venv, ensurepip' 2>/dev/null || install_packages python3 python3-venv
+}
+
+# What the tests with real processes start.
+need_test_tools() {
+    need_python
+    need_programs ip:iproute2 openssl:openssl sshd:openssh-server faketime:faketime
+    # Nodes in network namespaces have TAP devices between them. Where the kernel has none, the tests say so.
+    [ -e /dev/net/tun ] || as_root modprobe tun 2>/dev/null || true
+}
+
+# Runs `cargo test` with these arguments. It also fails if no test ran, or if one was skipped without a reason.
+cargo_test() {
+    local log
+    log=$(mktemp -p "$CARGO_TARGET_DIR" tests.XXXXXX.log)
+    if ! cargo test "$@" 2>&1 | tee "$log"; then
+        # A panic's message is followed by long logs of nodes, and CI services show only the end of the output.
+        grep -a -A 6 "^thread '.* panicked at " "$log" | cut -c 1-400 >&2
+        return 1
+    fi
+    if ! grep -aq '^test result: ok\. [1-9]' "$log"; then
+        echo "cargo test $* has run no test" >&2
+        return 1
+    fi
+    # A test that cannot run on a machine says SKIPPED and passes.
+    if grep -ao 'SKIPPED: .*' "$log" | grep -vFf <(grep '^SKIPPED' .ci/skips); then
+        echo "the tests above were skipped, and .ci/skips does not list them" >&2
+        return 1
+    fi
+    rm "$log"
+}
