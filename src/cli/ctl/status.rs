@@ -25,7 +25,7 @@ pub struct Args {
     /// Show a live view, with ? for help; into a pipe or as JSON, repeat every second
     #[arg(long, conflicts_with = "check")]
     watch: bool,
-    /// Print one line; exit status 0 healthy, 1 degraded, 2 unavailable, 3 no node could be reached
+    /// Print one line; exit status 0 all is well, 1 an operator is needed, 2 unavailable, 3 no node reached
     #[arg(long)]
     check: bool,
     /// Show the details of a healthy cluster too: addresses, disks, verifications, and who would take over
@@ -73,8 +73,8 @@ pub(super) fn run(
     }
     let (status, json) = ask(client)?;
     if args.check {
-        let code = render::check_code(status.verdict);
-        return Ok(CtlOutput { text: status.summary, json, code });
+        let (code, text) = render::check(&status);
+        return Ok(CtlOutput { text, json, code });
     }
     if output == OutputFormat::Json {
         return Ok(CtlOutput { json, ..CtlOutput::silent() });
@@ -91,7 +91,11 @@ fn text(status: &Status, all: bool) -> String {
 
 pub(super) fn ask(client: &Client) -> Result<(Status, serde_json::Value), Failure> {
     let json = client.status_raw()?;
-    Ok((understood(&json)?, json))
+    let mut status: Status = understood(&json)?;
+    if json.get("problems").is_none() {
+        status.derive_problems();
+    }
+    Ok((status, json))
 }
 
 /// Repeats the status forever. An unreachable cluster is shown and is no error, since that is when people watch.

@@ -100,12 +100,18 @@ fn collect(node: &Client, with_data: bool) -> Vec<Part> {
 /// The node's status as JSON. Suggested commands may contain secret `--set` arguments, so they are cut at `--set`.
 fn status(node: &Client) -> Result<Vec<u8>, Failure> {
     let mut status = node.raw(Verb::Status(admin::Status {}))?;
-    for line in status.get_mut("next").and_then(|next| next.as_array_mut()).into_iter().flatten() {
-        if let Some((before, _)) = line.as_str().and_then(|text| text.split_once(" --set ")) {
-            *line = format!("{before} --set (left out)").into();
-        }
-    }
+    let next = status.get_mut("next").and_then(|next| next.as_array_mut());
+    next.into_iter().flatten().for_each(cut_at_set);
+    let problems = status.get_mut("problems").and_then(|problems| problems.as_array_mut());
+    let advice = problems.into_iter().flatten().filter_map(|problem| problem.get_mut("advice"));
+    advice.for_each(cut_at_set);
     Ok(format!("{status:#}\n").into_bytes())
+}
+
+fn cut_at_set(line: &mut serde_json::Value) {
+    if let Some((before, _)) = line.as_str().and_then(|text| text.split_once(" --set ")) {
+        *line = format!("{before} --set (left out)").into();
+    }
 }
 
 /// The node's log without the output of hooks, which may repeat their arguments.

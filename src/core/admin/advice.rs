@@ -25,6 +25,7 @@ pub use commands::begin_anew;
 pub(super) use lost::has_successor;
 use lost::{accept_loss, rescue};
 use node::for_node;
+pub(super) use signs::{TWIN_SEEN_S_MAX, endless_pack, stop_twin};
 
 /// A node, its host, and its process.
 #[derive(Clone, Debug, PartialEq)]
@@ -282,6 +283,33 @@ pub enum Advice {
         /// That node's priority.
         priority: i64,
     },
+}
+
+impl Advice {
+    /// The member whose trouble this advice repairs, if it is about the state of one member.
+    pub(super) fn node(&self) -> Option<&str> {
+        match self {
+            Advice::FreeSpaceToStart { at, .. }
+            | Advice::Start { at }
+            | Advice::Restart { at }
+            | Advice::AskIt { at }
+            | Advice::AskHowFar { at }
+            | Advice::Watch { at }
+            | Advice::PutDirectoryBack { at }
+            | Advice::ReplaceDisk { at }
+            | Advice::SetAddress { at, .. }
+            | Advice::VerifyFile { at, .. }
+            | Advice::KeepRunning { at, .. }
+            | Advice::LookAtDirectory { at, .. }
+            | Advice::LookAtDisk { at, .. }
+            | Advice::LookAtKernelLog { at, .. }
+            | Advice::RenewCertificate { at, .. }
+            | Advice::InviteAgain { at, .. }
+            | Advice::RenewAuthority { at, .. }
+            | Advice::CheckConfiguration { at, .. } => Some(&at.name),
+            _ => None,
+        }
+    }
 }
 
 /// All advice for the cluster, the most urgent first.

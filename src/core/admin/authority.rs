@@ -55,16 +55,6 @@ pub(super) fn authority(view: &ClusterView) -> Option<AuthorityStatus> {
     })
 }
 
-/// A sentence for each imported file that somebody is still using.
-pub(super) fn originals_used(view: &ClusterView) -> impl Iterator<Item = String> {
-    view.state.members.iter().filter_map(|member| {
-        let file = &report(view, NodeId(member.id))?.original_used;
-        (!file.is_empty()).then(|| format!(
-            " Somebody still uses {}, which {} has imported: what is written to that file does NOT reach the \
-             cluster.", printable(file), member.name))
-    })
-}
-
 /// The members that answer and have the CA key.
 pub fn running_holders(status: &Status) -> impl Iterator<Item = &NodeStatus> {
     let holders = status.authority.iter().flat_map(|authority| &authority.holders);
@@ -74,30 +64,4 @@ pub fn running_holders(status: &Status) -> impl Iterator<Item = &NodeStatus> {
 /// Whether the member runs a release that shares no invitations with other members, and takes no CA key from them.
 pub fn lacks_ledger(node: &NodeStatus) -> bool {
     ["0.2.", "0.3."].iter().any(|release| node.version.starts_with(release))
-}
-
-/// Sentences for the summary: that no running member has the CA key, and why a member cannot use its copy of the key.
-pub(super) fn key_warnings(view: &ClusterView, status: &Status) -> String {
-    let Some(authority) = &status.authority else { return String::new() };
-    let mut text = String::new();
-    if running_holders(status).next().is_none() {
-        let stopped = match &authority.holders[..] {
-            [] => String::new(),
-            names => format!(" (it is on {})", names.join(" and ")),
-        };
-        text += &format!(
-            " No running member has the CA key{stopped}, so no certificate is issued, renewed or revoked."
-        );
-    }
-    for member in &view.state.members {
-        let error = report(view, NodeId(member.id)).map_or("", |report| &report.key_error);
-        if !error.is_empty() {
-            text += &format!(
-                " {} cannot use its copy of the CA key: {}.",
-                member.name,
-                printable(error)
-            );
-        }
-    }
-    text
 }

@@ -88,7 +88,7 @@ pub(super) fn backups(view: &ClusterView) -> Backups {
     Backups { archive, last_backup: rfc3339(backup_us), last_backup_seconds_ago: ago(backup_us) }
 }
 
-fn age(seconds_ago: f64) -> String {
+pub(super) fn age(seconds_ago: f64) -> String {
     seconds((seconds_ago * 1000.0) as u64)
 }
 
@@ -100,7 +100,7 @@ impl Backups {
 
     /// Labels and sentences, for the terminal and the page.
     pub fn rows(&self) -> Vec<(&'static str, String)> {
-        let mut rows = self.archive.as_ref().map(ArchiveStatus::rows).unwrap_or_default();
+        let mut rows = Vec::from_iter(self.archive.as_ref().map(ArchiveStatus::row));
         match self.last_backup_seconds_ago {
             Some(ago) => rows.push(("backup", format!("the last one was made {} ago", age(ago)))),
             None if self.archive.is_none() => rows.push((
@@ -114,7 +114,7 @@ impl Backups {
 }
 
 impl ArchiveStatus {
-    fn rows(&self) -> Vec<(&'static str, String)> {
+    fn row(&self) -> (&'static str, String) {
         let mut facts = vec![
             self.node.as_ref().map_or(self.url.clone(), |node| format!("{} by {node}", self.url)),
         ];
@@ -128,14 +128,7 @@ impl ArchiveStatus {
             self.verified_seconds_ago
                 .map_or("not verified yet".into(), |ago| format!("verified {} ago", age(ago))),
         );
-        let wrong = [
-            ("has an error:", &self.error.clone().filter(|_| self.error != self.fault)),
-            ("is incomplete:", &self.fault),
-            ("has a gap", &self.gap),
-        ];
-        let wrong = wrong.into_iter().filter_map(|(what, why)| {
-            Some(("!!", format!("the archive {what} {}", why.as_ref()?)))
-        });
-        [("archive", facts.join(" · "))].into_iter().chain(wrong).collect()
+        facts.extend(self.gap.as_ref().map(|gap| format!("has a gap {gap}")));
+        ("archive", facts.join(" · "))
     }
 }

@@ -17,6 +17,7 @@ const LATENCY_AGE_MS_MAX: u64 = 1500;
 /// The verdict, whether the data is safe, and what to run. A command that does not fit is left to the lines below.
 pub fn headline(status: &Status, width: usize) -> String {
     let (verdict, verb) = match status.verdict {
+        Verdict::Healthy if status.needs_attention() => ("Healthy but NEEDS ATTENTION", "Run"),
         Verdict::Healthy => ("Healthy", "Next"),
         Verdict::Degraded => ("DEGRADED", "Run"),
         Verdict::Unavailable => ("UNAVAILABLE", "Run"),
@@ -32,7 +33,7 @@ pub fn headline(status: &Status, width: usize) -> String {
     );
     let Some((command, why)) = status.next.first().map(|line| split_advice(line)) else {
         return verdict
-            + if status.verdict == Verdict::Healthy {
+            + if status.verdict == Verdict::Healthy && !status.needs_attention() {
                 " Nothing to do."
             } else {
                 " The reason is below."

@@ -26,6 +26,7 @@ mod lag;
 pub mod maintenance;
 pub mod model;
 mod past;
+pub mod problems;
 pub mod proxies;
 pub mod readiness;
 pub mod render;

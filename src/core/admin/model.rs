@@ -100,6 +100,9 @@ pub struct Status {
     /// The state that the pack in progress restores; `null` if no restore is in progress.
     #[serde(default)]
     pub restoring: Option<String>,
+    /// Everything that is wrong, the most severe first.
+    #[serde(default)]
+    pub problems: Vec<super::problems::Problem>,
 }
 
 impl Status {

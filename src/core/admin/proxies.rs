@@ -125,12 +125,6 @@ impl ProxiesStatus {
             out +=
                 &format!("proxy   {} more: see --output json\n", self.connected.len() - LISTED_MAX);
         }
-        for name in self.of_other_cluster.iter().take(LISTED_MAX) {
-            out += &format!(
-                "proxy   {name} belongs to another cluster, and serves no client: correct its list of nodes, or \
-                 restart it to use this cluster\n"
-            );
-        }
         out
     }
 }

@@ -11,8 +11,8 @@ mod status;
 
 pub use history::{explain, history};
 pub use status::{
-    check_code, details, line, members, pack_line, pack_nodes, pack_nodes_line, short_status,
-    status,
+    check, check_code, details, line, members, pack_line, pack_nodes, pack_nodes_line,
+    short_status, status, summary,
 };
 
 /// The width of `ctl status`.

@@ -5,7 +5,6 @@ use packmaster_proto::control::{
     QuarantineCause, RebaseMethod, RebaseProgress, Rebases, Rot,
 };
 
-use super::advice::{self, Advice};
 use super::lag::{lag, position, tip};
 use super::model::{
     Addresses, CorruptionStatus, DamageExaminationStatus, DiskStatus, ElectionPhaseStatus,
@@ -17,7 +16,9 @@ use super::model::{
 use super::safety::{self, fit};
 use super::view::{ClusterView, LastBeat};
 use super::words::{NodeRole, oddity_name};
-use super::{certificate, durability, generations, hex, maintenance, rfc3339, summary};
+use super::{
+    advice, certificate, durability, generations, hex, maintenance, problems, rfc3339, summary,
+};
 use crate::control::Role;
 use crate::policy::disk_space;
 use crate::policy::eligible::undrained;
@@ -68,9 +69,11 @@ pub fn status(view: &ClusterView) -> Status {
             .restores
             .as_ref()
             .and_then(|restores| Some(restores.running.as_ref()?.source.as_ref()?.what.clone())),
+        problems: Vec::new(),
     };
     status.summary = summary::summary(view, &status);
-    status.next = advice::advice(view, &status).iter().map(Advice::to_string).collect();
+    let advice = advice::advice(view, &status);
+    problems::add_to(&mut status, view, &advice);
     status
 }
 

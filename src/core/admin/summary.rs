@@ -1,12 +1,10 @@
 //! The first line of a status.
 
-use std::collections::BTreeSet;
-
-use packmaster_proto::control::{Imported, OddityKind};
+use packmaster_proto::control::Imported;
 use packmaster_proto::first_clause;
 
 use super::advice::has_successor;
-use super::model::{NodeStatus, STARTING, Status, Verdict};
+use super::model::{NodeStatus, Status, Verdict};
 use super::render;
 use super::safety::{self, DegradedReason};
 use super::shell::quoted;
@@ -22,6 +20,7 @@ const SAFE_ON_MAJORITY: &str = "Data is safe: every acknowledged commit is on a 
 /// The summary without the verdict and without "data is safe", for use below a headline that says both.
 pub(super) fn after_headline(summary: &str) -> String {
     summary
+        .replacen("Healthy: ", "", 1)
         .replacen("Degraded: ", "", 1)
         .replacen("Unavailable, commits", "Commits", 1)
         .replacen("Unavailable, new", "New", 1)
@@ -45,26 +44,10 @@ pub(super) fn summary(view: &ClusterView, status: &Status) -> String {
         line.extend(postponed_election(view, status));
     }
     line.extend(interrupted_pack(view));
-    let lost = status.durability_now.lost_transactions;
-    if lost > 0 {
-        line.push_str(&format!(
-            " Up to {lost} acknowledged transactions were LOST so far with durability local."
-        ));
-    }
     if view.is_failover_paused() {
         line.insert_str(0, "PAUSED (no automatic failover). ");
     }
-    for node in &status.nodes {
-        line.push_str(&disbelieved(node));
-    }
-    for (member, _) in view.slow_disks() {
-        line.push_str(&format!(" The disk of {} is slow.", member.name));
-    }
-    line.push_str(&different(status));
     line.extend(imported(view));
-    line.push_str(&super::past::warnings(view));
-    line.extend(super::authority::originals_used(view));
-    line.push_str(&super::authority::key_warnings(view, status));
     line
 }
 
@@ -102,66 +85,14 @@ fn interrupted_pack(view: &ClusterView) -> Option<String> {
     ))
 }
 
-/// A sentence about an import at the start, since a single node cannot always tell a new directory from a missing one.
+/// A sentence about a recent import. One that may be a mistake is a problem instead.
 fn imported(view: &ClusterView) -> Option<String> {
-    /// For how long an import is mentioned if no earlier import is known.
+    /// For how long an import is mentioned.
     const RECENT_US: u64 = 3_600_000_000;
-    let Imported { file, wall_us, doubt } =
-        view.beat(view.own)?.report().process.as_ref()?.imported.as_ref()?;
-    let name = view.name(view.own);
-    if doubt.is_empty() {
-        let is_recent = view.now_wall_us.saturating_sub(*wall_us) < RECENT_US;
-        return is_recent.then(|| format!(" {name} serves an imported copy of {file}."));
-    }
-    Some(format!(
-        " {name} started with an empty data directory, and imported {file}: {doubt}. If {name} had data before, it \
-         serves OLD data now: stop it, and mount its disk or put its directory back."
-    ))
-}
-
-/// Nodes whose configurations differ, while they are connected. Both report it, but each pair is shown once.
-fn different(status: &Status) -> String {
-    let mut pairs = BTreeSet::new();
-    let mut told = String::new();
-    for node in &status.nodes {
-        for oddity in node.disbelieved.iter().filter(|oddity| oddity.is(OddityKind::Configuration))
-        {
-            let (one, other) = (&node.name, &oddity.seen_by);
-            if pairs.insert((one.min(other), one.max(other))) {
-                told += &format!(" {one} and {other} are configured differently: {}.", oddity.what);
-            }
-        }
-    }
-    told
-}
-
-/// Unusual findings about a node, each kind once: implausible messages in its name (from a faulty node, or from another
-/// process that uses its name), other processes that claim to be this node, and nodes that it refuses.
-fn disbelieved(node: &NodeStatus) -> String {
-    /// For how long the first line shows a finding. The node's row keeps it longer.
-    const RECENT_SECONDS: f64 = 3600.0;
-    let newest = |kind: &str| {
-        let of_kind = node.disbelieved.iter().filter(|oddity| oddity.kind == kind);
-        of_kind.min_by(|a, b| a.seconds_ago.total_cmp(&b.seconds_ago))
-    };
-    let name = &node.name;
-    let mut told = String::new();
-    if let Some(oddity) = newest("number").filter(|oddity| oddity.seconds_ago < RECENT_SECONDS) {
-        told += &format!(
-            " An implausible message in the name of {name} was ignored: {}, reported by {} {:.0} s ago.",
-            oddity.what, oddity.seen_by, oddity.seconds_ago
-        );
-    }
-    if let Some(oddity) = newest("stranger").filter(|oddity| oddity.seconds_ago < RECENT_SECONDS) {
-        told += &format!(
-            " Another process that claims to be {name} was refused: {}, reported by {} {:.0} s ago.",
-            oddity.what, oddity.seen_by, oddity.seconds_ago
-        );
-    }
-    if let Some(oddity) = newest("turns away").filter(|oddity| oddity.what != STARTING) {
-        told += &format!(" {} cannot connect to {name}: {}.", oddity.seen_by, oddity.what);
-    }
-    told
+    let Imported { file, wall_us, doubt } = view.own_import()?;
+    let is_recent = view.now_wall_us.saturating_sub(*wall_us) < RECENT_US;
+    (doubt.is_empty() && is_recent)
+        .then(|| format!(" {} serves an imported copy of {file}.", view.name(view.own)))
 }
 
 fn healthy(status: &Status) -> String {
@@ -199,9 +130,13 @@ fn degraded(view: &ClusterView, status: &Status) -> String {
     format!("Degraded: {master} is master, but {wrong}. {}", what_holds(status))
 }
 
-/// Everything that is wrong, as in "n2 is not in sync (down) and n3 is behind".
-fn what_is_wrong(view: &ClusterView, status: &Status) -> String {
-    let text = |shortfall: &DegradedReason| match shortfall {
+/// A clause such as "n2 is not in sync (down)".
+pub(super) fn degraded_reason_text(
+    view: &ClusterView,
+    status: &Status,
+    reason: &DegradedReason,
+) -> String {
+    match reason {
         DegradedReason::NotInStep(node) => {
             let name = view.name(*node);
             let state = status.node(&name).map_or("unknown", NodeStatus::state_in_words);
@@ -237,7 +172,12 @@ fn what_is_wrong(view: &ClusterView, status: &Status) -> String {
             "there is no Raft leader, so no other master could be elected".to_owned()
         }
         DegradedReason::Paused => "automatic failover is off".to_owned(),
-    };
+    }
+}
+
+/// Everything that is wrong, as in "n2 is not in sync (down) and n3 is behind".
+fn what_is_wrong(view: &ClusterView, status: &Status) -> String {
+    let text = |reason| degraded_reason_text(view, status, reason);
     let common =
         view.common_damage().map(|at| format!("the block at offset {at} is damaged on every node"));
     let mut others = safety::shortfalls(view);

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use packmaster_proto::control::{Beat, ControlState, Elect, Member};
+use packmaster_proto::control::{Beat, ControlState, Elect, Imported, Member};
 
 use crate::control::Role;
 use crate::mutants::{self, Mutant};
@@ -185,6 +185,17 @@ impl ClusterView {
         let fresh =
             id == self.own || (heard.age_ms <= self.silence_ms && !self.refused.contains(&id));
         fresh.then_some(&heard.beat)
+    }
+
+    /// The members that answer at present, with their newest heartbeats.
+    pub(super) fn fresh_beats(&self) -> impl Iterator<Item = (&Member, &Beat)> {
+        let members = self.state.members.iter();
+        members.filter_map(|member| Some((member, self.fresh_beat(NodeId(member.id))?)))
+    }
+
+    /// The file that the answering node has imported at its start, if it did.
+    pub(super) fn own_import(&self) -> Option<&Imported> {
+        self.beat(self.own)?.report().process.as_ref()?.imported.as_ref()
     }
 
     /// The settled data voters; before there are any, the elected master's voters, or else the configured ones.

@@ -171,8 +171,7 @@ fn details(watched: &ScreenState, width: usize) -> String {
     let mut text: String = failure.map(|line| wrap::paragraph(line, width)).collect();
     if let Some(status) = &watched.status {
         // On a small screen, the suggested command matters most.
-        let (summary, details) =
-            (wrap::paragraph(&status.summary, width), render::details(status, width));
+        let (summary, details) = (render::summary(status, width), render::details(status, width));
         text += &if status.next.is_empty() { summary + &details } else { details + &summary };
     }
     text

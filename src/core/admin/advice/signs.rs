@@ -4,7 +4,7 @@ use packmaster_proto::control::OddityKind;
 
 use super::{Advice, NodeLocation};
 use crate::admin::history::without_pack_id;
-use crate::admin::model::Status;
+use crate::admin::model::{NodeAnomalyStatus, NodeStatus, Status};
 use crate::admin::view::ClusterView;
 use crate::control::DecisionKind;
 use crate::policy::patience::INTERRUPTIONS_ALARMING;
@@ -13,7 +13,7 @@ use crate::types::NodeId;
 /// Tolerated clock difference. A heartbeat may have waited for some seconds, which looks like a clock that is behind.
 const CLOCKS_APART_S_MAX: u64 = 30;
 /// A duplicate process of a member counts as running if it was seen this recently, since it connects more often.
-const TWIN_SEEN_S_MAX: f64 = 10.0;
+pub(in crate::admin) const TWIN_SEEN_S_MAX: f64 = 10.0;
 /// For how long a failed pack is mentioned.
 const FAILED_PACK_US: u64 = 3_600_000_000;
 /// Conflicts are mentioned if there were this many recently, and they are this share of all transactions.
@@ -32,17 +32,11 @@ pub(super) fn signs(view: &ClusterView, status: &Status) -> Vec<Advice> {
         given.push(Advice::ReadLog { name, why });
     }
     for node in status.nodes.iter().filter(|node| node.answering) {
-        if let Some(oddity) = node
-            .disbelieved
-            .iter()
-            .find(|oddity| oddity.is(OddityKind::Stranger) && oddity.seconds_ago < TWIN_SEEN_S_MAX)
-        {
-            let why = format!(
-                "shows where a second process claims to be {}: stop that process",
-                node.name
-            );
-            given.push(Advice::ReadLog { name: oddity.seen_by.clone(), why });
-        }
+        let sightings = node.disbelieved.iter().filter(|oddity| {
+            oddity.is(OddityKind::Stranger) && oddity.seconds_ago < TWIN_SEEN_S_MAX
+        });
+        let newest = sightings.min_by(|one, other| one.seconds_ago.total_cmp(&other.seconds_ago));
+        given.extend(newest.map(|sighting| stop_twin(node, sighting)));
     }
     given.extend(
         view.slow_disks()
@@ -53,6 +47,12 @@ pub(super) fn signs(view: &ClusterView, status: &Status) -> Vec<Advice> {
     given.extend(failed_pack(view, status));
     given.extend(endless_pack(view));
     given
+}
+
+/// Advice about a second process that claims to be `node`.
+pub(in crate::admin) fn stop_twin(node: &NodeStatus, sighting: &NodeAnomalyStatus) -> Advice {
+    let why = format!("shows where a second process claims to be {}: stop that process", node.name);
+    Advice::ReadLog { name: sighting.seen_by.clone(), why }
 }
 
 /// Advice about the node with the most stalled links, which is their likely cause.
@@ -71,7 +71,7 @@ fn stalled_node(view: &ClusterView, stalled: &[[NodeId; 2]]) -> Option<Advice> {
     Some(Advice::ReadLog { name: view.name(view.own), why })
 }
 
-fn endless_pack(view: &ClusterView) -> Option<Advice> {
+pub(in crate::admin) fn endless_pack(view: &ClusterView) -> Option<Advice> {
     let count = Some(view.pack_interruptions()).filter(|count| *count >= INTERRUPTIONS_ALARMING)?;
     let name = view.name(view.own);
     // A pause of the whole cluster would also hold back the election with which a pack ends.

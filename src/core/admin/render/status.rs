@@ -1,11 +1,10 @@
 //! The output of `ctl status` and `ctl member list`, and the progress of a pack.
 
 use comfy_table::{Attribute, Cell, Color, ColumnConstraint, Table, TableComponent};
-use packmaster_proto::control::OddityKind;
 
 use super::{WIDTH, bytes, plain_table, seconds, shorten};
-use crate::admin::certificate::expiry_text;
 use crate::admin::model::{NodePackProgress, NodeStatus, PackStatus, Status, Verdict};
+use crate::admin::problems::Problem;
 use crate::admin::shell::printable;
 use crate::admin::summary::after_headline;
 use crate::admin::words::NodeRole;
@@ -42,14 +41,26 @@ pub fn short_status(status: &Status) -> String {
     format!("{}{}\n{}", verdict(status), table.trim_fmt(), below_nodes(status, Some(facts), WIDTH))
 }
 
-/// The headline and the summary. The summary of a healthy cluster is short enough to be its headline.
+/// The headline, the summary and the problems. If all is well, the summary is short enough to be the headline.
 fn verdict(status: &Status) -> String {
-    if status.verdict == Verdict::Healthy {
-        wrap::paragraph(&status.summary, WIDTH)
-    } else {
-        let summary = wrap::paragraph(&after_headline(&status.summary), WIDTH);
-        format!("{}\n{summary}\n", glance::headline(status, WIDTH))
+    if status.verdict == Verdict::Healthy && !status.needs_attention() {
+        return summary(status, WIDTH);
     }
+    let summary = wrap::paragraph(&after_headline(status.summary_without_problems()), WIDTH);
+    format!("{}\n{summary}{}\n", glance::headline(status, WIDTH), problems(status, WIDTH))
+}
+
+/// The summary, followed by a line for each problem.
+pub fn summary(status: &Status, width: usize) -> String {
+    wrap::paragraph(status.summary_without_problems(), width) + &problems(status, width)
+}
+
+fn problems(status: &Status, width: usize) -> String {
+    let line = |problem: &Problem| {
+        let line = format!("{:7} {}: {}", problem.severity.as_str(), problem.code, problem.text);
+        wrap::labelled(&printable(&line), width)
+    };
+    status.problems.iter().map(line).collect()
 }
 
 /// What follows the table of nodes, the suggested commands first.
@@ -91,8 +102,6 @@ fn below_nodes(status: &Status, short_facts: Option<String>, width: usize) -> St
     out.push_str(&status.proxies.lines(is_full));
     out.push_str(&held_back(status));
     out.push_str(&scrubs(status, is_full));
-    out.push_str(&open_ports(status));
-    out.push_str(&certificates(status));
     let next: String = status.next.iter().map(|line| wrap::advice(line, width)).collect();
     next + &wrap::labelled(&out, width)
 }
@@ -237,39 +246,6 @@ fn held_back(status: &Status) -> String {
     )
 }
 
-fn open_ports(status: &Status) -> String {
-    let is_open = |node: &&NodeStatus| {
-        node.disbelieved.iter().any(|oddity| oddity.is(OddityKind::Unprotected))
-    };
-    let open: Vec<&str> =
-        status.nodes.iter().filter(is_open).map(|node| node.name.as_str()).collect();
-    if open.is_empty() {
-        return String::new();
-    }
-    format!(
-        "open    peer ports of {}: anyone who can connect to them can destroy this cluster; allow only members and \
-         administrators\n",
-        open.join(", ")
-    )
-}
-
-/// A line about certificates that expire soon. Other certificate problems are in the first line of the status.
-fn certificates(status: &Status) -> String {
-    let soon = status.nodes.iter().filter_map(|node| {
-        let certificate = node
-            .certificate
-            .as_ref()
-            .filter(|certificate| certificate.wrong.is_none() && certificate.expires_soon())?;
-        Some(format!(
-            "{}'s {}",
-            node.name,
-            expiry_text(certificate.days_left, certificate.limited_by.as_deref())
-        ))
-    });
-    let soon: Vec<String> = soon.collect();
-    if soon.is_empty() { String::new() } else { format!("certs   {}\n", soon.join(" · ")) }
-}
-
 /// The pack as a whole, as one line that ends in a newline.
 pub fn pack_line(pack: &PackStatus) -> String {
     let dead = pack.dead_objects.map_or(String::new(), |dead| format!(", {dead} objects dropped"));
@@ -279,7 +255,7 @@ pub fn pack_line(pack: &PackStatus) -> String {
     )
 }
 
-/// Up to where each file was verified, what was repaired, and what was found.
+/// Up to where each file was verified, and what was repaired.
 fn scrubs(status: &Status, with_usual: bool) -> String {
     let known = status.nodes.iter().filter(|node| node.answering && !node.is(NodeRole::Witness));
     let proved: Vec<String> = known
@@ -299,7 +275,7 @@ fn scrubs(status: &Status, with_usual: bool) -> String {
     } else {
         format!("checked {}\n", proved.join(" · "))
     };
-    let repaired = known.clone().filter_map(|node| {
+    let repaired = known.filter_map(|node| {
         let files = counted(node.files.restored, "file recreated", "files recreated");
         let blocks = node.rot.repaired_blocks;
         let blocks = counted(blocks, "damaged block repaired", "damaged blocks repaired");
@@ -309,12 +285,6 @@ fn scrubs(status: &Status, with_usual: bool) -> String {
     let repaired: Vec<String> = repaired.collect();
     if !repaired.is_empty() {
         out.push_str(&format!("repaired {}\n", repaired.join(" · ")));
-    }
-    // The advice describes unrepaired blocks.
-    for node in known.filter(|node| node.rot.unrepaired.is_empty()) {
-        if let Some(found) = node.scrub.as_ref().and_then(|scrub| scrub.found.as_deref()) {
-            out.push_str(&format!("!!      {}: {found}\n", node.name));
-        }
     }
     out
 }
@@ -398,7 +368,16 @@ fn if_master_died(status: &Status) -> String {
     format!("safety  {line}\n")
 }
 
-/// The exit status of `ctl status --check`: 0, 1 or 2, as monitoring plugins expect.
+/// The exit status and the line of `ctl status --check`.
+pub fn check(status: &Status) -> (u8, String) {
+    if !status.needs_attention() {
+        return (check_code(status.verdict), status.summary.clone());
+    }
+    let texts = Vec::from_iter(status.urgent_problems().map(|problem| problem.text.as_str()));
+    (check_code(Verdict::Degraded), format!("Needs attention: {}", texts.join(" ")))
+}
+
+/// The exit status that monitoring plugins expect for a verdict: 0, 1 or 2.
 pub fn check_code(verdict: Verdict) -> u8 {
     match verdict {
         Verdict::Healthy => 0,

@@ -37,6 +37,7 @@ fn three() -> Status {
         command_level: 0,
         backups: Default::default(),
         restoring: None,
+        problems: Vec::new(),
         authority: None,
         version: 1,
         cluster: "shop".into(),

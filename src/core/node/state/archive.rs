@@ -87,7 +87,13 @@ pub fn answer(request: &AdminRequest, cx: &mut Context) -> Option<AdminReply> {
         cx.archive.report = Some((report, cx.now));
     }
     if let Some(report) = turn.report.clone() {
-        cx.archive.report = Some((ArchiveReport { wall_us: cx.now.wall_us, ..report }, cx.now));
+        let gap_found_wall_us = match newest_report(cx) {
+            _ if report.gap.is_empty() => 0,
+            Some(known) if known.gap == report.gap => known.gap_found_wall_us,
+            _ => cx.now.wall_us,
+        };
+        let report = ArchiveReport { wall_us: cx.now.wall_us, gap_found_wall_us, ..report };
+        cx.archive.report = Some((report, cx.now));
     }
     // A time in the future would hide all later backups.
     let known = peers(cx)

@@ -1,0 +1,136 @@
+//! The archive and backups. The limits are those of the alerts in `deploy/monitoring/alerts.yml`.
+
+use super::{Facts, Finding, read_log};
+use crate::admin::backups::{ArchiveStatus, age, newest_report};
+use crate::admin::shell::quoted;
+use crate::control::ARCHIVE_URL;
+
+const HOUR_S: f64 = 3600.0;
+const DAY_S: f64 = 24.0 * HOUR_S;
+/// The archive may be behind by twice `archive.every`, and by this much more.
+const BEHIND_SLACK_S: f64 = 60.0;
+/// The time that a new archive has for its first upload.
+const FIRST_UPLOAD_S: f64 = 600.0;
+/// The time that a new archive has for its first verification.
+const FIRST_VERIFICATION_S: f64 = 12.0 * HOUR_S;
+const VERIFIED_AGE_S_MAX: f64 = 90.0 * DAY_S;
+/// Nobody can close a gap, so it is a problem for this long.
+const GAP_LISTED_US: u64 = 6 * 3_600_000_000;
+const BACKUP_AGE_S_MAX: f64 = 2.0 * DAY_S;
+
+/// The finding of `examine`, if the cluster has an archive.
+fn of_archive(
+    facts: &Facts<'_>,
+    examine: impl Fn(&ArchiveStatus) -> Option<Finding>,
+) -> Vec<Finding> {
+    Vec::from_iter(facts.status.backups.archive.as_ref().and_then(examine))
+}
+
+/// The advice to read the log of the node that writes the archive.
+fn archiver_log(facts: &Facts<'_>, archive: &ArchiveStatus, why: &str) -> String {
+    read_log(archive.node.as_ref().unwrap_or(&facts.status.answered_by), why).to_string()
+}
+
+/// Seconds since `archive.url` was set. If the history no longer has that decision, it was before the oldest one.
+fn archive_age_s(facts: &Facts<'_>) -> f64 {
+    let state = &facts.view.state;
+    let index = state.settings_changed.get(ARCHIVE_URL);
+    let setting = state.history.iter().find(|decision| Some(&decision.index) == index);
+    setting.or(state.history.first()).map_or(0.0, |decision| {
+        facts.view.now_wall_us.saturating_sub(decision.wall_us) as f64 / 1e6
+    })
+}
+
+pub(super) fn failing(facts: &Facts<'_>) -> Vec<Finding> {
+    of_archive(facts, |archive| {
+        let text = format!("The archive has an error ({}).", archive.error.as_ref()?);
+        let why = "shows the attempts. Check that the archive's store is reachable, has space, and accepts the keys";
+        Some(Finding::new(text, archiver_log(facts, archive, why)))
+    })
+}
+
+pub(super) fn damaged(facts: &Facts<'_>) -> Vec<Finding> {
+    of_archive(facts, |archive| {
+        // A missing directory is reported as both, and is listed once.
+        if archive.fault == archive.error {
+            return None;
+        }
+        let text = format!("The archive is incomplete ({}).", archive.fault.as_ref()?);
+        Some(Finding::new(text, list_archive(archive, "shows what can still be restored")))
+    })
+}
+
+fn list_archive(archive: &ArchiveStatus, why: &str) -> String {
+    format!("packmaster archive list {}  # {why}", quoted(&archive.url))
+}
+
+pub(super) fn behind(facts: &Facts<'_>) -> Vec<Finding> {
+    of_archive(facts, |archive| {
+        let limit_s = 2.0 * archive.every_seconds + BEHIND_SLACK_S;
+        let text = match archive.behind_seconds {
+            Some(behind_s) if behind_s > limit_s => {
+                format!("The archive may lack the commits of the last {}.", age(behind_s))
+            }
+            None if archive.fault.is_none() && archive_age_s(facts) > FIRST_UPLOAD_S => {
+                "The archive has no complete copy yet.".to_owned()
+            }
+            _ => return None,
+        };
+        let why = "shows the uploads. Unless a large file is being uploaded, check the connection to the store";
+        Some(Finding::new(text, archiver_log(facts, archive, why)))
+    })
+}
+
+pub(super) fn not_shared(facts: &Facts<'_>) -> Vec<Finding> {
+    of_archive(facts, |archive| {
+        let unseen = facts.view.fresh_beats().filter(|(_, beat)| beat.report().is_archive_unseen);
+        let names = Vec::from_iter(unseen.map(|(member, _)| member.name.as_str())).join(", ");
+        if names.is_empty() {
+            return None;
+        }
+        let text = format!("The archive's files are not visible to {names}.");
+        let advice = format!(
+            "ls {}  # on the hosts of {names}: check that the same directory is mounted on every host",
+            quoted(&archive.url)
+        );
+        Some(Finding::new(text, advice))
+    })
+}
+
+pub(super) fn new_gap(facts: &Facts<'_>) -> Vec<Finding> {
+    of_archive(facts, |archive| {
+        let text = format!("The archive has a new gap {}.", archive.gap.as_ref()?);
+        let found_us = newest_report(facts.view)?.gap_found_wall_us;
+        let why = "shows what can be restored. To prevent further gaps, raise keep.bytes, or enlarge the disks";
+        (facts.view.now_wall_us.abs_diff(found_us) < GAP_LISTED_US)
+            .then(|| Finding::new(text, list_archive(archive, why)))
+    })
+}
+
+pub(super) fn unverified(facts: &Facts<'_>) -> Vec<Finding> {
+    of_archive(facts, |archive| {
+        let text = match archive.verified_seconds_ago {
+            Some(ago_s) if ago_s > VERIFIED_AGE_S_MAX => {
+                format!("The archive was last verified {:.0} days ago.", ago_s / DAY_S)
+            }
+            None if archive.fault.is_none() && archive_age_s(facts) > FIRST_VERIFICATION_S => {
+                "The archive has not been verified yet.".to_owned()
+            }
+            _ => return None,
+        };
+        let advice = "packmaster ctl config show  # check that scrub.every is on, and that scrub.rate is high enough \
+                      to read the whole archive";
+        Some(Finding::new(text, advice))
+    })
+}
+
+pub(super) fn backup_old(facts: &Facts<'_>) -> Vec<Finding> {
+    let backups = &facts.status.backups;
+    match backups.last_backup_seconds_ago {
+        Some(ago_s) if backups.archive.is_none() && ago_s > BACKUP_AGE_S_MAX => vec![Finding::new(
+            format!("The last backup is {:.0} days old, and there is no archive.", ago_s / DAY_S),
+            "packmaster ctl backup --help  # check the job that makes your backups, or set archive.url",
+        )],
+        _ => Vec::new(),
+    }
+}

@@ -1,0 +1,101 @@
+//! Certificates, and the key of the cluster's own certificate authority (CA).
+
+use std::collections::BTreeMap;
+
+use super::{Facts, Finding, read_log};
+use crate::admin::advice::Advice;
+use crate::admin::authority::running_holders;
+use crate::admin::certificate::{EXPIRES_SOON_DAYS, expiry_text};
+use crate::admin::model::NodeStatus;
+
+const SHOW_HOLDERS: &str = "packmaster ctl authority  # shows which members have the CA key, which renews \
+                            certificates. One of them must run";
+
+fn is_new_authority(advice: &Advice) -> bool {
+    matches!(advice, Advice::ReplaceAuthority { .. })
+}
+
+/// Only a cluster that issues its own certificates needs the key.
+pub(super) fn ca_key_missing(facts: &Facts<'_>) -> Vec<Finding> {
+    let Some(authority) = &facts.status.authority else { return Vec::new() };
+    if running_holders(facts.status).next().is_some() {
+        return Vec::new();
+    }
+    let (place, advice) = match authority.holders.first() {
+        Some(holder) => (
+            format!(" (it is on {})", authority.holders.join(" and ")),
+            facts.advice_or(|advice| advice.node() == Some(holder), SHOW_HOLDERS),
+        ),
+        None => (String::new(), facts.advice_or(is_new_authority, SHOW_HOLDERS)),
+    };
+    let text = format!(
+        "No running member has the CA key{place}, so no certificate is issued, renewed or revoked."
+    );
+    vec![Finding::new(text, advice)]
+}
+
+pub(super) fn ca_key_unusable(facts: &Facts<'_>) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for (member, beat) in facts.view.fresh_beats() {
+        let error = beat.report().enrolment.as_ref().map_or("", |report| &report.key_error);
+        if !error.is_empty() {
+            let name = &member.name;
+            let text = format!("{name} cannot use its copy of the CA key: {error}.");
+            findings.push(Finding::new(text, facts.advice_about(name)).about(name));
+        }
+    }
+    findings
+}
+
+/// The advice for the certificate of a member.
+fn renewal(facts: &Facts<'_>, name: &str) -> String {
+    let otherwise = read_log(name, "shows why its certificate is not renewed");
+    facts.advice_or(
+        |advice| advice.node() == Some(name),
+        facts.advice_or(is_new_authority, otherwise),
+    )
+}
+
+pub(super) fn invalid(facts: &Facts<'_>) -> Vec<Finding> {
+    let finding = |node: &NodeStatus| {
+        let name = &node.name;
+        let text =
+            format!("The certificate of {name} {}.", node.certificate.as_ref()?.wrong.as_ref()?);
+        Some(Finding::new(text, renewal(facts, name)).about(name).only_listed())
+    };
+    facts.status.nodes.iter().filter_map(finding).collect()
+}
+
+pub(super) fn expiring(facts: &Facts<'_>) -> Vec<Finding> {
+    let finding = |node: &NodeStatus| {
+        let certificate = node.certificate.as_ref()?;
+        if certificate.wrong.is_some() || !certificate.expires_soon() {
+            return None;
+        }
+        let name = &node.name;
+        let expiry = expiry_text(certificate.days_left, certificate.limited_by.as_deref());
+        let text = format!("The certificate of {name} {expiry}.");
+        Some(Finding::new(text, renewal(facts, name)).about(name))
+    };
+    facts.status.nodes.iter().filter_map(finding).collect()
+}
+
+pub(super) fn expiring_on_proxy(facts: &Facts<'_>) -> Vec<Finding> {
+    let certificates = facts.status.proxies.connected.iter().flat_map(|proxy| &proxy.certificate);
+    // Several proxies may have certificates with the same name.
+    let expiring = BTreeMap::from_iter(
+        certificates
+            .filter(|certificate| certificate.days_left < EXPIRES_SOON_DAYS)
+            .map(|certificate| (&certificate.name, certificate.days_left)),
+    );
+    let finding = |(name, days_left): (&String, i64)| {
+        let text = format!("The certificate of the proxy {name} {}.", expiry_text(days_left, None));
+        let is_renewal = |advice: &Advice| matches!(advice, Advice::RenewProxyCertificate { name: renewed, .. } if renewed == name);
+        let otherwise = match facts.status.authority {
+            Some(_) => SHOW_HOLDERS.to_owned(),
+            None => Advice::RenewProxyCertificate { name: name.clone(), days_left }.to_string(),
+        };
+        Finding::new(text, facts.advice_or(is_renewal, otherwise)).about(name)
+    };
+    expiring.into_iter().map(finding).collect()
+}

@@ -1,0 +1,44 @@
+//! Wrong clocks, and what they leave behind.
+
+use super::{Facts, Finding};
+use crate::admin::advice::Advice;
+use crate::admin::maintenance::clock_time;
+use crate::clock::TOLERANCE_US;
+
+pub(super) fn wrong(facts: &Facts<'_>) -> Vec<Finding> {
+    let finding = |advice: &Advice| {
+        let Advice::CheckClock { at, ahead_s } = advice else { return None };
+        let text = format!("The clock of {} differs from the others by {ahead_s:+} s.", at.name);
+        Some(Finding::new(text, advice).about(&at.name))
+    };
+    facts.advice.iter().filter_map(finding).collect()
+}
+
+pub(super) fn jumped(facts: &Facts<'_>) -> Vec<Finding> {
+    let mut beats = facts.view.fresh_beats();
+    let Some((member, beat)) = beats.find(|(_, beat)| !beat.report().clock_doubt.is_empty()) else {
+        return Vec::new();
+    };
+    let text = format!(
+        "{} does not trust the time ({}), and keeps files that would expire only because of the new time.",
+        member.name,
+        beat.report().clock_doubt
+    );
+    let advice = "date -u  # on each host: correct the clock if it is wrong. Otherwise the nodes accept the new time \
+                  within a day";
+    vec![Finding::new(text, advice)]
+}
+
+pub(super) fn misdated_commits(facts: &Facts<'_>) -> Vec<Finding> {
+    let times = facts.view.fresh_beats().map(|(_, beat)| beat.report().tip_wall_us);
+    let newest_us = times.max().unwrap_or(0);
+    if newest_us <= facts.view.now_wall_us.saturating_add(2 * TOLERANCE_US) {
+        return Vec::new();
+    }
+    let text = format!(
+        "A wrong clock has dated commits in the future, up to {}. Until then new commits get that time too, so \
+         restore with --at-seq, not --at-time.",
+        clock_time(newest_us)
+    );
+    vec![Finding::new(text, "date -u  # on each host: check that the clock is right now")]
+}

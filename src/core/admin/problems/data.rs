@@ -1,0 +1,117 @@
+//! Data that is damaged, lost, or not where it should be.
+
+use packmaster_proto::control::Imported;
+
+use super::nodes::of_members;
+use super::{Facts, Finding, read_log};
+use crate::admin::advice::Advice;
+use crate::admin::model::NodeStatus;
+use crate::admin::past::ways_back;
+use crate::admin::shell::quoted;
+
+/// Nobody can undo a loss, so it is a problem for this long. The alert `PackmasterTransactionsLost` lasts as long.
+const LOSS_LISTED_US: u64 = 3_600_000_000;
+
+pub(super) fn file_removed(facts: &Facts<'_>) -> Vec<Finding> {
+    of_members(facts, |node| {
+        let is_removed = node.answering && node.files.nameless.is_some();
+        is_removed.then(|| "runs on a data file that was removed. Do not stop this node".to_owned())
+    })
+}
+
+pub(super) fn files_missing(facts: &Facts<'_>) -> Vec<Finding> {
+    of_members(facts, |node| {
+        let is_missing = node.answering && node.files.failed.is_some();
+        is_missing.then(|| "cannot recreate files that were removed".to_owned())
+    })
+}
+
+pub(super) fn pack_result_differs(facts: &Facts<'_>) -> Vec<Finding> {
+    of_members(facts, |node| {
+        node.odd_build.as_ref()?;
+        Some("has built a different file than the other nodes in its last pack".to_owned())
+    })
+}
+
+pub(super) fn transactions_lost(facts: &Facts<'_>) -> Vec<Finding> {
+    let view = facts.view;
+    let mut losses = view.state.losses.iter();
+    if !losses.any(|loss| view.now_wall_us.abs_diff(loss.at_wall_us) < LOSS_LISTED_US) {
+        return Vec::new();
+    }
+    let count = view.state.lost_transactions;
+    vec![Finding::new(
+        format!("Up to {count} acknowledged transactions were LOST so far with durability local."),
+        "packmaster ctl orphans list  # shows the files that contain the lost transactions",
+    )]
+}
+
+pub(super) fn damaged(facts: &Facts<'_>) -> Vec<Finding> {
+    let is_repair = |advice: &Advice| {
+        matches!(advice, Advice::PackPastDamage { .. } | Advice::RepairFromBackup { .. })
+    };
+    let finding = |node: &NodeStatus| {
+        let name = &node.name;
+        let text = if node.rot.unrepaired.is_empty() {
+            format!("The verification of {name} found: {}.", node.scrub.as_ref()?.found.as_ref()?)
+        } else {
+            format!("The file of {name} has damaged blocks that are not repaired.")
+        };
+        let advice = facts.advice_or(is_repair, facts.advice_about(name));
+        Some(Finding::new(text, advice).about(name).only_listed())
+    };
+    facts.status.nodes.iter().filter(|node| node.answering).filter_map(finding).collect()
+}
+
+pub(super) fn original_used(facts: &Facts<'_>) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for (member, beat) in facts.view.fresh_beats() {
+        let file = beat.report().enrolment.as_ref().map_or("", |report| &report.original_used);
+        if file.is_empty() {
+            continue;
+        }
+        let name = &member.name;
+        let text = format!(
+            "Somebody still uses {file}, which {name} has imported: what is written to that file does NOT reach the \
+             cluster."
+        );
+        let advice = format!(
+            "fuser -v {}  # on the host of {name}: shows the program that has the file open. Connect that program to \
+             the cluster instead",
+            quoted(file)
+        );
+        findings.push(Finding::new(text, advice).about(name));
+    }
+    findings
+}
+
+/// A single node cannot always tell a new data directory from a missing one.
+pub(super) fn doubtful_import(facts: &Facts<'_>) -> Vec<Finding> {
+    let Some(Imported { file, doubt, .. }) = facts.view.own_import() else { return Vec::new() };
+    // A node that other members have accepted has the cluster's data.
+    if doubt.is_empty() || facts.status.nodes.len() > 1 {
+        return Vec::new();
+    }
+    let name = &facts.status.answered_by;
+    let text = format!(
+        "{name} started with an empty data directory, and imported {file}: {doubt}. If {name} had data before, it \
+         serves OLD data now: stop it, and mount its disk or put its directory back."
+    );
+    vec![Finding::new(text, read_log(name, "shows what was imported")).about(name)]
+}
+
+pub(super) fn restore_states_deleted(facts: &Facts<'_>) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for (member, beat) in facts.view.fresh_beats() {
+        let evicted = beat.report().evicted_generation;
+        if ways_back(facts.view, beat).iter().any(|way| way.generations.contains(&evicted)) {
+            let text = format!(
+                "{} was short of disk space, and has deleted the states from before restores (up to generation \
+                 {evicted}).",
+                member.name
+            );
+            findings.push(Finding::new(text, Advice::ListGenerations).about(&member.name));
+        }
+    }
+    findings
+}

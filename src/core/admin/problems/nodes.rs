@@ -1,0 +1,102 @@
+//! Members that do not take part, and what else keeps the cluster from committing or failing over.
+
+use super::{Facts, Finding, read_log};
+use crate::admin::advice::Advice;
+use crate::admin::model::{NodeStatus, Verdict};
+use crate::admin::safety::{self, DegradedReason};
+use crate::admin::summary::degraded_reason_text;
+use crate::admin::words::NodeRole;
+use crate::types::NodeId;
+
+pub(super) fn unavailable(facts: &Facts<'_>) -> Vec<Finding> {
+    if facts.status.verdict != Verdict::Unavailable {
+        return Vec::new();
+    }
+    let advice = facts.advice.first().unwrap_or(&Advice::ReadHistory);
+    vec![Finding::new("The cluster is unavailable.", advice).only_listed()]
+}
+
+/// A finding for each member of which `describe` says something. The text follows the member's name.
+pub(super) fn of_members(
+    facts: &Facts<'_>,
+    describe: impl Fn(&NodeStatus) -> Option<String>,
+) -> Vec<Finding> {
+    let finding = |node: &NodeStatus| {
+        let text = format!("{} {}.", node.name, describe(node)?);
+        Some(Finding::new(text, facts.advice_about(&node.name)).about(&node.name).only_listed())
+    };
+    facts.status.nodes.iter().filter_map(finding).collect()
+}
+
+pub(super) fn down(facts: &Facts<'_>) -> Vec<Finding> {
+    of_members(facts, |node| {
+        let is_needed = !node.is(NodeRole::Learner) && !node.is(NodeRole::Leaving);
+        (is_needed && !node.answering).then(|| "does not answer".to_owned())
+    })
+}
+
+pub(super) fn quarantined(facts: &Facts<'_>) -> Vec<Finding> {
+    of_members(facts, |node| {
+        let is_quarantined = node.answering && node.quarantined.is_some();
+        is_quarantined.then(|| "neither votes nor acknowledges commits".to_owned())
+    })
+}
+
+pub(super) fn failing(facts: &Facts<'_>) -> Vec<Finding> {
+    of_members(facts, |node| {
+        let why = node.failing.as_ref()?;
+        node.answering.then(|| format!("is failing: {why}"))
+    })
+}
+
+/// Voters that run, and for which no other problem explains why they are not in sync.
+pub(super) fn not_in_sync(facts: &Facts<'_>) -> Vec<Finding> {
+    // Without a master, no node is in sync.
+    if facts.view.open_master().is_none() {
+        return Vec::new();
+    }
+    let finding = |reason: &DegradedReason| {
+        let (DegradedReason::NotInStep(id)
+        | DegradedReason::NotCounted(id)
+        | DegradedReason::Behind { node: id, .. }) = reason
+        else {
+            return None;
+        };
+        let node = facts.status.node(&facts.view.name(*id))?;
+        let is_down = !node.answering && !node.is(NodeRole::Learner) && !node.is(NodeRole::Leaving);
+        if is_down || node.quarantined.is_some() || node.failing.is_some() {
+            return None;
+        }
+        let text = format!("{}.", degraded_reason_text(facts.view, facts.status, reason));
+        Some(Finding::new(text, facts.advice_about(&node.name)).about(&node.name).only_listed())
+    };
+    safety::shortfalls(facts.view).iter().filter_map(finding).collect()
+}
+
+pub(super) fn learner_not_in_sync(facts: &Facts<'_>) -> Vec<Finding> {
+    of_members(facts, |node| {
+        let is_apart = !node.answering || (facts.status.master.is_some() && !node.in_step);
+        (node.is(NodeRole::Learner) && is_apart)
+            .then(|| format!("is a learner, and is not in sync ({})", node.state_in_words()))
+    })
+}
+
+pub(super) fn no_raft_leader(facts: &Facts<'_>) -> Vec<Finding> {
+    let status = facts.status;
+    if status.verdict != Verdict::Degraded || status.raft_leader.is_some() {
+        return Vec::new();
+    }
+    let advice = read_log(&status.answered_by, "shows why the elections of Raft fail");
+    vec![Finding::new("There is no Raft leader.", advice).only_listed()]
+}
+
+pub(super) fn failover_paused(facts: &Facts<'_>) -> Vec<Finding> {
+    let advice = match facts.view.mastership() {
+        _ if facts.status.paused => Advice::Resume,
+        Some(elect) if facts.view.is_failover_paused() => {
+            Advice::ResumeNode { name: facts.view.name(NodeId(elect.master)) }
+        }
+        _ => return Vec::new(),
+    };
+    vec![Finding::new("Automatic failover is paused.", advice).only_listed()]
+}

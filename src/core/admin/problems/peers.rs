@@ -1,0 +1,131 @@
+//! The connections between members, and what the members notice about each other.
+
+use std::collections::BTreeSet;
+
+use packmaster_proto::control::OddityKind;
+
+use super::{Facts, Finding, read_log};
+use crate::admin::advice::{Advice, TWIN_SEEN_S_MAX, stop_twin};
+use crate::admin::model::{NodeAnomalyStatus, NodeStatus, STARTING, Status};
+
+/// For how long an implausible message is listed. The node's row keeps it longer.
+const IMPLAUSIBLE_LISTED_S: f64 = 3600.0;
+
+/// For each member, the newest report of this kind about it. A member that does not answer cannot withdraw its reports,
+/// so they do not count.
+fn newest_reports(
+    status: &Status,
+    kind: OddityKind,
+) -> impl Iterator<Item = (&NodeStatus, &NodeAnomalyStatus)> {
+    status.nodes.iter().filter_map(move |node| {
+        let reports = current_reports(status, node, kind);
+        Some((node, reports.min_by(|one, other| one.seconds_ago.total_cmp(&other.seconds_ago))?))
+    })
+}
+
+fn current_reports<'a>(
+    status: &'a Status,
+    node: &'a NodeStatus,
+    kind: OddityKind,
+) -> impl Iterator<Item = &'a NodeAnomalyStatus> {
+    node.disbelieved.iter().filter(move |report| {
+        report.is(kind) && status.node(&report.seen_by).is_some_and(|reporter| reporter.answering)
+    })
+}
+
+pub(super) fn broken_links(facts: &Facts<'_>) -> Vec<Finding> {
+    let finding = |[one, other]: &[String; 2]| {
+        let text = format!("The connection between {one} and {other} does not work.");
+        let otherwise = read_log(one, "check the network and the firewalls between the two nodes");
+        // The advice about links is the first that names a log.
+        let advice = facts.advice_or(|advice| matches!(advice, Advice::ReadLog { .. }), otherwise);
+        Finding::new(text, advice).about(&format!("{one} and {other}")).only_listed()
+    };
+    facts.status.broken_links.iter().map(finding).collect()
+}
+
+pub(super) fn refused(facts: &Facts<'_>) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for (node, report) in newest_reports(facts.status, OddityKind::TurnsAway) {
+        if report.what != STARTING {
+            let name = &node.name;
+            let text = format!("{} cannot connect to {name}: {}.", report.seen_by, report.what);
+            let otherwise = read_log(&report.seen_by, "shows why the connection is refused");
+            let advice = facts.advice_or(|advice| advice.node() == Some(name), otherwise);
+            findings.push(Finding::new(text, advice).about(name));
+        }
+    }
+    findings
+}
+
+pub(super) fn duplicates(facts: &Facts<'_>) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for (node, report) in newest_reports(facts.status, OddityKind::Stranger) {
+        if report.seconds_ago < TWIN_SEEN_S_MAX {
+            let text = format!(
+                "Another process that claims to be {} was refused: {}, reported by {} {:.0} s ago.",
+                node.name, report.what, report.seen_by, report.seconds_ago
+            );
+            let is_about_node =
+                |advice: &Advice| !node.answering && advice.node() == Some(&node.name);
+            let advice = facts.advice_or(is_about_node, stop_twin(node, report));
+            findings.push(Finding::new(text, advice).about(&node.name));
+        }
+    }
+    findings
+}
+
+/// Both members report a difference, but each pair is listed once.
+pub(super) fn configured_differently(facts: &Facts<'_>) -> Vec<Finding> {
+    let mut pairs = BTreeSet::new();
+    let mut findings = Vec::new();
+    for node in facts.status.nodes.iter().filter(|node| node.answering) {
+        for report in current_reports(facts.status, node, OddityKind::Configuration) {
+            let one = &node.name;
+            let other = &report.seen_by;
+            let pair = format!("{} and {}", one.min(other), one.max(other));
+            if pairs.insert(pair.clone()) {
+                let text =
+                    format!("{one} and {other} are configured differently: {}.", report.what);
+                let advice = "packmaster config example  # explains the keys. Make them equal in the configurations \
+                              of all nodes, and restart the nodes that you have changed";
+                findings.push(Finding::new(text, advice).about(&pair));
+            }
+        }
+    }
+    findings
+}
+
+pub(super) fn implausible_messages(facts: &Facts<'_>) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for (node, report) in newest_reports(facts.status, OddityKind::Number) {
+        if report.seconds_ago < IMPLAUSIBLE_LISTED_S {
+            let text = format!(
+                "An implausible message in the name of {} was ignored: {}, reported by {} {:.0} s ago.",
+                node.name, report.what, report.seen_by, report.seconds_ago
+            );
+            let advice = read_log(&report.seen_by, "shows the messages");
+            findings.push(Finding::new(text, advice).about(&node.name));
+        }
+    }
+    findings
+}
+
+/// A cluster may be left open on purpose, in a network of its own. So this is no warning.
+pub(super) fn open_ports(facts: &Facts<'_>) -> Vec<Finding> {
+    let is_open = |node: &&NodeStatus| {
+        node.disbelieved.iter().any(|report| report.is(OddityKind::Unprotected))
+    };
+    let open = facts.status.nodes.iter().filter(is_open).map(|node| node.name.as_str());
+    let names = Vec::from_iter(open).join(", ");
+    if names.is_empty() {
+        return Vec::new();
+    }
+    let text = format!(
+        "Anyone who can connect to the peer ports of {names} can destroy this cluster. Allow only members and \
+         administrators."
+    );
+    let advice =
+        "packmaster cert --help  # use certificates, or restrict the ports: see guides/security.md";
+    vec![Finding::new(text, advice).only_listed()]
+}
