@@ -85,7 +85,7 @@ fn on_terminate(tell: SyncSender<WatchEvent>) -> io::Result<()> {
 fn ask(client: &Client, tell: &SyncSender<WatchEvent>) -> Option<()> {
     let mut known = 0;
     loop {
-        let (news, decisions) = match client.status() {
+        let (news, decisions) = match super::status::ask(client).map(|(status, _)| status) {
             Ok(status @ Status { decisions, .. }) => {
                 (WatchEvent::Status(Box::new(status), Instant::now()), decisions)
             }

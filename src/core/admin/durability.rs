@@ -90,7 +90,7 @@ impl DurabilityStatus {
         self.waits_for.join(" and ")
     }
 
-    /// Lines for `ctl status`. Empty for `majority` without losses.
+    /// Lines for `ctl status`. Normally empty for `majority`.
     pub(super) fn lines(&self, setting: &str) -> String {
         let mut out = String::new();
         if setting != Durability::Majority.name() {
@@ -102,6 +102,12 @@ impl DurabilityStatus {
                 "        {count} transactions are only on the master now, the oldest for {ms} ms\n"
             );
         }
+        out
+    }
+
+    /// A line for each loss that is remembered.
+    pub(super) fn loss_lines(&self) -> String {
+        let mut out = String::new();
         for lost in &self.losses {
             let LossStatus { node, epoch, transactions, after_seq, to_seq, kept, at } = lost;
             let at = at.as_deref().unwrap_or("an unknown time");

@@ -1,7 +1,7 @@
 //! The events for which hooks run. They are derived from the status and the history, so the core does not know of them.
 //!
-//! A decision gives its event once. Role, verdict and quarantine are states: an event says that the state differs from
-//! the last one that was reported.
+//! A decision gives its event once. Role, verdict, quarantine and problems are states: an event says that the state
+//! differs from the last one that was reported.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +10,15 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use super::history::Decision;
-use super::model::Status;
+use super::model::{Status, Verdict};
+use super::problems::{Problem, Severity};
 use super::rfc3339;
 use crate::types::Now;
 
 /// Every election briefly changes the verdict and leaves all nodes without a role. Such changes count after this time.
 const SETTLE_MS: u64 = 1000;
+/// A problem begins or ends for hooks when the status has shown that for this long. A restart causes shorter ones.
+const PROBLEM_SETTLE_MS: u64 = 3000;
 
 /// The kinds of events that can trigger a hook.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -33,6 +36,8 @@ pub enum EventKind {
     Member,
     /// The verdict of this node's status has changed.
     Verdict,
+    /// A problem in this node's status has begun or ended.
+    Problem,
 }
 
 impl EventKind {
@@ -65,6 +70,19 @@ pub struct Event {
     pub master: Option<String>,
     /// The epoch in which it happened.
     pub epoch: u64,
+    /// The further fields of an event of the kind `problem`.
+    #[serde(flatten)]
+    pub problem: Option<ProblemDetails>,
+}
+
+/// What a hook learns about a problem besides its text. [`Problem`] describes the fields.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+#[allow(missing_docs)]
+pub struct ProblemDetails {
+    pub code: String,
+    pub severity: Severity,
+    pub subject: Option<String>,
+    pub advice: String,
 }
 
 /// Derives the events for hooks from successive statuses. It remembers what this process has already reported.
@@ -75,6 +93,15 @@ pub struct EventDetector {
     decision: u64,
     opened: Option<String>,
     states: BTreeMap<(EventKind, Option<String>), LastReportedState>,
+    /// The problems that have begun or are about to, by code and subject.
+    problems: BTreeMap<(String, Option<String>), WatchedProblem>,
+}
+
+/// A problem as the status last showed it, and what hooks know of it.
+struct WatchedProblem {
+    problem: Problem,
+    has_begun: bool,
+    differs_since: Option<Now>,
 }
 
 /// The state that hooks were last given for one kind of event and node, and since when the real state differs.
@@ -125,6 +152,36 @@ impl EventDetector {
         let verdict =
             event(EventKind::Verdict, None, status.verdict.as_str(), status.summary.clone());
         events.extend(self.if_changed(verdict, "healthy", SETTLE_MS, now));
+        events.extend(self.of_problems(status, now));
+        events
+    }
+
+    fn of_problems(&mut self, status: &Status, now: Now) -> Vec<Event> {
+        let key = |problem: &Problem| (problem.code.clone(), problem.subject.clone());
+        let present =
+            BTreeMap::from_iter(status.problems.iter().map(|problem| (key(problem), problem)));
+        for (key, &problem) in &present {
+            let new = || WatchedProblem {
+                problem: problem.clone(),
+                has_begun: false,
+                differs_since: None,
+            };
+            self.problems.entry(key.clone()).or_insert_with(new).problem.clone_from(problem);
+        }
+        // A node that is cut off cannot see the problems of the others, which does not end them.
+        let is_informed = status.verdict != Verdict::Unavailable;
+        let mut events = Vec::new();
+        self.problems.retain(|key, watched| {
+            let is_present = present.contains_key(key);
+            if is_present == watched.has_begun || (!is_present && !is_informed) {
+                watched.differs_since = None;
+            } else if now.since_ms(*watched.differs_since.get_or_insert(now)) >= PROBLEM_SETTLE_MS {
+                watched.has_begun = is_present;
+                watched.differs_since = None;
+                events.push(problem_event(status, watched, now));
+            }
+            is_present || watched.has_begun
+        });
         events
     }
 
@@ -179,6 +236,23 @@ impl EventDetector {
     }
 }
 
+fn problem_event(status: &Status, watched: &WatchedProblem, now: Now) -> Event {
+    let Problem { code, severity, subject, text, advice } = watched.problem.clone();
+    let (state, text) =
+        if watched.has_begun { ("began", text) } else { ("ended", format!("Resolved: {text}")) };
+    let member = subject.as_ref().filter(|name| status.node(name).is_some());
+    let plain = event(status, EventKind::Problem, member, state, text, now);
+    // Several problems may begin at once.
+    let id = format!(
+        "{}-{}-{}-{code}-{}",
+        status.cluster,
+        status.answered_by,
+        now.wall_us,
+        subject.as_ref().unwrap_or(&status.cluster)
+    );
+    Event { id, problem: Some(ProblemDetails { code, severity, subject, advice }), ..plain }
+}
+
 fn event(
     status: &Status,
     kind: EventKind,
@@ -204,6 +278,7 @@ fn event(
         seen_by,
         master: status.master.clone(),
         epoch: status.epoch,
+        problem: None,
     }
 }
 

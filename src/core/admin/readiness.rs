@@ -113,12 +113,17 @@ fn leader_wall_us(view: &ClusterView) -> Option<u64> {
         .then(|| report.wall_us.saturating_add(age_us))
 }
 
+/// After which silence two nodes count as cut off from each other.
+pub(crate) fn cut_off_ms(beat_ms: u64) -> u64 {
+    CUT_OFF_MS.max(beat_ms.saturating_mul(HEARTBEATS_MISSED))
+}
+
 fn isolation(view: &ClusterView) -> Option<IsolationReason> {
     if mutants::broken(Mutant::CutOffStaysReady) {
         return None;
     }
     let master = NodeId(view.mastership().filter(|_| view.state.opened)?.master);
-    let limit_ms = CUT_OFF_MS.max(view.beat_ms.saturating_mul(HEARTBEATS_MISSED));
+    let limit_ms = cut_off_ms(view.beat_ms);
     let hears = |by, of| silence_ms(view, by, of).is_some_and(|ms| ms < limit_ms);
     if view.own != master && !(hears(view.own, master) && hears(master, view.own)) {
         return Some(IsolationReason::FromMaster);

@@ -16,7 +16,7 @@ use packmaster_proto::control::{PeerMessage, Seen};
 use packmaster_proto::proxy::{LinkMessage, link_message};
 use serde::{Deserialize, Serialize};
 
-use self::heartbeat::{full_heartbeat, own_heartbeat};
+use self::heartbeat::{full_heartbeat, own_heartbeat, status_heartbeat};
 use super::handlers::clients::DurusClientHandler;
 use super::handlers::file_check::FilePresenceChecker;
 use super::handlers::generations;
@@ -358,7 +358,7 @@ impl Core {
                     .expect("the request is about files");
             }
             AdminHandlerKind::AnyNode | AdminHandlerKind::Leader => {
-                let own = full_heartbeat(self);
+                let own = status_heartbeat(self);
                 return self.admin.on_admin(request, message, &own, &mut self.cx);
             }
             AdminHandlerKind::Session

@@ -48,7 +48,7 @@ pub use self::handover::{HandoverError, SAVED_FORMAT};
 use self::loads::PendingLoads;
 use self::local_reads::StalenessTracker;
 use self::nodes::NodeSelector;
-pub use self::status::{CacheStatus, FullStatus, NodeStatus, Status, SyncStatus};
+pub use self::status::{CacheStatus, FullStatus, NO_MAJORITY, NodeStatus, Status, SyncStatus};
 use crate::admin::data_reply;
 use crate::delays::{LOAD_AGAIN_MS, PING_EVERY_MS, RetryTimer, STOP_PATIENCE_MS};
 use crate::durus::{CloseReason, Limits, RequestToMaster, SessionAction, Sessions};

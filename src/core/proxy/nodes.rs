@@ -12,7 +12,7 @@ use bytes::Bytes;
 use packmaster_proto::proxy::{Member, NodeState, Pong};
 
 use self::watch::FollowedNodeWatchdog;
-use super::NodeStatus;
+use super::{NO_MAJORITY, NodeStatus};
 use crate::delays::{
     LINK_SILENT_MS, NODE_AVOIDED_MS, NODE_BETTER_MS, NODE_SILENT_MS, NODE_STUCK_MS, NODE_UNFIT_MS,
     OLDER_EPOCH_MS, WRITING_MS,
@@ -358,6 +358,11 @@ impl NodeSelector {
         self.followed.is_some_and(|at| self.health(&self.all[at], now) < NodeSuitability::NoMaster)
     }
 
+    /// Whether the followed node says that its master hears no majority of the voters.
+    pub fn lacks_majority(&self) -> bool {
+        self.followed.is_some_and(|at| self.all[at].pong.lacks_majority)
+    }
+
     fn health(&self, node: &KnownNode, now: Now) -> NodeSuitability {
         let Some(link) = node.link.as_ref().filter(|link| link.round_trip_us.is_some()) else {
             return NodeSuitability::NotConnected;
@@ -505,7 +510,10 @@ impl NodeSelector {
             address: node.address.clone(),
             learned: node.is_learned,
             name: Some(node.pong.name.clone()).filter(|name| !name.is_empty()),
-            state: self.health(node, now).text().to_owned(),
+            state: match self.health(node, now) {
+                NodeSuitability::Fit if node.pong.lacks_majority => NO_MAJORITY.to_owned(),
+                health => health.text().to_owned(),
+            },
             followed: self.followed == Some(at),
             master: self.health(node, now) < NodeSuitability::NoMaster && node.state().is_master,
             round_trip_us: node.round_trip_us(),

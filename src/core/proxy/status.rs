@@ -1,8 +1,13 @@
 //! `packmaster proxy status --output json`. Fields may be added, but never changed.
 
+use packmaster_proto::control::proxy_trouble::Cause;
 use serde::{Deserialize, Serialize};
 
 use super::{Proxy, ProxyLifecycle};
+
+/// The `state` of a node whose master hears no majority of the voters.
+#[doc(hidden)]
+pub const NO_MAJORITY: &str = "has no majority";
 
 /// What a proxy knows about itself.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -11,7 +16,7 @@ pub struct Status {
     pub name: String,
     /// Identifies its cluster, in hexadecimal; empty before the first contact.
     pub origin: String,
-    /// The proxy follows a node that hears the master, is registered there, and gets the data that it waits for.
+    /// The proxy accepts clients, is registered with a master that has a majority, and gets the data that it waits for.
     pub ready: bool,
     /// The proxy was asked to stop, and accepts no more clients.
     pub draining: bool,
@@ -103,19 +108,33 @@ impl Proxy {
         FullStatus { status: self.status(), syncs }
     }
 
-    /// The status as of the last step.
-    pub fn status(&self) -> Status {
+    /// Why the proxy's clients would have to wait at present; `None` if it can serve them.
+    pub fn trouble(&self) -> Option<Cause> {
         let own = &self.enrollment;
         let is_registered =
             self.nodes.epoch().is_some_and(|epoch| own.requests.is_registered(epoch));
+        if !self.nodes.is_fit(self.now) {
+            Some(Cause::NoMaster)
+        } else if self.nodes.lacks_majority() {
+            Some(Cause::NoMajority)
+        } else if self.nodes.progress.is_starved() {
+            Some(Cause::NoData)
+        } else if !is_registered || own.position.is_none() {
+            Some(Cause::NoMaster)
+        } else {
+            None
+        }
+    }
+
+    /// The status as of the last step.
+    pub fn status(&self) -> Status {
+        let own = &self.enrollment;
+        let draining = self.stage != ProxyLifecycle::Serving;
         Status {
             name: self.setup.name.clone(),
             origin: format!("{:x}", self.nodes.cluster().0),
-            ready: is_registered
-                && own.position.is_some()
-                && self.nodes.is_fit(self.now)
-                && !self.nodes.progress.is_starved(),
-            draining: self.stage != ProxyLifecycle::Serving,
+            ready: self.trouble().is_none() && !draining,
+            draining,
             other_cluster: self.nodes.is_stray(self.now),
             clients: own.sessions.len() as u64,
             seq: own.position.map(|position| position.seq.0),

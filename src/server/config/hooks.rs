@@ -67,7 +67,7 @@ fn check_one(name: String, raw: RawHook) -> Result<Hook, ConfigError> {
     };
     if raw.on.is_empty() {
         return Err(wrong(
-            "`on` is empty: list one or more of role, promote, pack, quarantine, member and verdict",
+            "`on` is empty: list one or more of role, promote, pack, quarantine, member, verdict and problem",
         ));
     }
     let timeout = raw.timeout.map_or(TIMEOUT, |span| span.0);

@@ -5,6 +5,11 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use crate::system::wall_us;
+
+/// For how long a change of the file shows that somebody uses it.
+const CHANGE_COUNTS_S: u64 = 3600;
+
 /// The path, length and modification time that the imported file had at the import.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ImportedFileStamp {
@@ -35,10 +40,14 @@ impl ImportedFileStamp {
         (self.len, self.modified) == (other.len, other.modified)
     }
 
-    /// Whether the file has changed since the import, or a program holds a write lock on it, as stock Durus does. A
-    /// program that only has the file open is not detected. False if the file is no longer at its path.
+    /// Whether the file was changed after the import and within the last hour, or a program holds a write lock on it,
+    /// as stock Durus does. A program that only has the file open is not detected. False if the file is no longer at
+    /// its path.
     pub fn is_used(&self) -> bool {
-        ImportedFileStamp::of(&self.path).is_some_and(|now| now != *self || is_held(&self.path))
+        let Some(present) = ImportedFileStamp::of(&self.path) else { return false };
+        let now_s = (wall_us() / 1_000_000).cast_signed();
+        let is_recent = now_s.abs_diff(present.modified.0) < CHANGE_COUNTS_S;
+        (present != *self && is_recent) || is_held(&self.path)
     }
 }
 

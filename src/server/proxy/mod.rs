@@ -13,6 +13,7 @@ mod monitor;
 mod server;
 mod signals;
 mod status;
+mod trouble;
 
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -176,7 +176,7 @@ async fn metrics(
         (monitor.report().await?, Exposition::default());
     let usable = status.nodes.iter().filter(|node| node.state == "ready").count();
     crate::metrics! { out;
-        "proxy_ready", "1 if the proxy reaches the master." => status.ready;
+        "proxy_ready", "1 if the proxy can serve clients." => status.ready;
         "proxy_nodes_ready", "Nodes that the proxy could follow." => usable;
         "proxy_node_changes_total", "How often the proxy has chosen a node." => status.node_changes;
         "proxy_clients", "Connected Durus clients." => status.clients;

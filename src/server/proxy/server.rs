@@ -20,6 +20,7 @@ use super::handover::{self, HandoverSender, InheritedProxyState, TrialRunParamet
 use super::members::{self, LearnedMembers, MembersFile};
 use super::monitor::ProxyStatusServer;
 use super::signals::ReloadSafeSignals;
+use super::trouble::TroubleReporter;
 use crate::config::{ConfigError, HostConfigProblem, HostSystemFiles, ProxyConfig};
 use crate::enrolment::home::EnrolmentDirectory;
 use crate::enrolment::renewal;
@@ -88,6 +89,7 @@ struct ProxyDriver {
     dialer: Arc<Dialer>,
     unreported: UnreportedProxyMetrics,
     has_local_reads: bool,
+    trouble: TroubleReporter,
 }
 
 impl Machine for ProxyDriver {
@@ -103,8 +105,11 @@ impl Machine for ProxyDriver {
         for action in &mut out[before..] {
             if let Action::LinkSend { message, .. } = action
                 && let Some(Kind::Ping(ping)) = &mut message.kind
-                && ping.follows
             {
+                ping.trouble = self.trouble.report(&self.proxy, ping, now);
+                if !ping.follows {
+                    continue;
+                }
                 ping.measured = self.unreported.take();
                 if let Some(keys) = self.dialer.keys() {
                     ping.certificate_name.clone_from(&keys.identity.name);
@@ -153,6 +158,7 @@ pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyEr
         keeping.map_err(|source| ServeError::Start { what: "a thread", source })?;
     }
     reactor.set_busy_poll(Duration::from_micros(config.busy_poll_us.unwrap_or(BUSY_POLL_US)));
+    let trouble = TroubleReporter::new(name.clone());
     let mut proxy = core(&mut config, name, inherited.as_ref(), log)?;
     let members_file = MembersFile::of(&config);
     if let Some(LearnedMembers { origin, addresses }) =
@@ -168,6 +174,7 @@ pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyEr
         dialer: dialer.clone(),
         unreported: unreported.clone(),
         has_local_reads,
+        trouble,
     };
     let wiring = ProxyResources {
         config,

@@ -11,7 +11,7 @@ use packmaster_core::admin::proxies::clients;
 use packmaster_core::admin::render::bytes;
 use packmaster_core::admin::shell::{printable, quoted};
 use packmaster_core::admin::wrap;
-use packmaster_core::proxy::{CacheStatus, NodeStatus};
+use packmaster_core::proxy::{CacheStatus, NO_MAJORITY, NodeStatus};
 
 use super::monitor::{ProxyStatusReport, RELOAD, SOCKET_PREFIX};
 use crate::config::OutputFormat;
@@ -190,6 +190,9 @@ fn text(report: &ProxyStatusReport) -> String {
         Some(node) if status.ready => {
             format!("Ready: {clients} through {node}. Other nodes that could take over: {spare}.")
         }
+        Some(_) if followed.is_some_and(|node| node.state == NO_MAJORITY) => {
+            "Not ready: the master has no majority of the voters, so clients wait.".to_owned()
+        }
         Some(_) if followed.is_some_and(|node| node.state == "ready") && status.clients > 0 => {
             "Not ready: a node answers, but the requests of clients do not get through. If the cluster is healthy, \
              check the MTU of the network between this host and the nodes."
@@ -198,7 +201,10 @@ fn text(report: &ProxyStatusReport) -> String {
         Some(_) => "Not ready: the proxy reaches no master, so its clients wait.".to_owned(),
         None => "Not ready: the proxy reaches no node, so its clients wait.".to_owned(),
     }];
-    if let Some(node) = followed.filter(|_| !status.ready) {
+    if let Some(node) = followed
+        && !status.ready
+        && !status.draining
+    {
         // The proxy's certificate does not allow it to read the cluster's status.
         lines.push(match node.name.as_ref().filter(|_| certificate_days_left.is_some()) {
             Some(name) => format!("next    packmaster status  # on the host of {name}"),

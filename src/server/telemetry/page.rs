@@ -42,7 +42,7 @@ impl StatusPageContent {
                     " sees it · last answer " time #answered { (clock(self.wall_us)) " UTC" } }
             }
             main {
-                div { (verdict(status)) (advice(status)) }
+                div { (verdict(status)) (problems(status)) (advice(status)) }
                 (nodes::section(status))
                 div.columns {
                     (charts::section(self, &events))
@@ -94,11 +94,13 @@ fn verdict(status: &Status) -> Markup {
         Verdict::Degraded => "Degraded",
         Verdict::Unavailable => "Unavailable",
     };
-    let summary = status.summary.replacen(&format!("{word}: "), "", 1);
+    let summary = status.summary_without_problems().replacen(&format!("{word}: "), "", 1);
     let fate = &status.if_master_died;
+    let tone = if status.needs_attention() { Verdict::Degraded } else { status.verdict };
     html! {
-        section.card.verdict.(status.verdict.as_str()) aria-label="Cluster health" {
-            h2 aria-live="polite" { (word) @if status.paused { ", failover paused" }
+        section.card.verdict.(tone.as_str()) aria-label="Cluster health" {
+            h2 aria-live="polite" { (word) @if status.needs_attention() { ", but needs attention" }
+                @if status.paused { ", failover paused" }
                 @if status.pack.is_some() { ", packing" } }
             p { (summary) }
             dl.facts {
@@ -144,6 +146,19 @@ fn backups(status: &Status) -> Markup {
         section.card aria-labelledby="backups" {
             div.title { h2 #backups { "If all hosts are lost" } }
             @for (label, text) in status.backups.rows() { p.note { b { (label) } " " (text) } }
+        }
+    }
+}
+
+fn problems(status: &Status) -> Markup {
+    html! {
+        @if !status.problems.is_empty() {
+            section.card.problems aria-labelledby="problems" {
+                h2 #problems { "Problems" }
+                @for problem in &status.problems {
+                    p { b { (problem.severity.as_str()) } " " code { (problem.code) } " " (problem.text) }
+                }
+            }
         }
     }
 }

@@ -6,7 +6,7 @@ use super::{Advice, NodeLocation};
 use crate::admin::history::without_pack_id;
 use crate::admin::model::{NodeAnomalyStatus, NodeStatus, Status};
 use crate::admin::view::ClusterView;
-use crate::control::DecisionKind;
+use crate::control::{DecisionKind, Settings};
 use crate::policy::patience::INTERRUPTIONS_ALARMING;
 use crate::types::NodeId;
 
@@ -76,10 +76,11 @@ pub(in crate::admin) fn endless_pack(view: &ClusterView) -> Option<Advice> {
     let name = view.name(view.own);
     // A pause of the whole cluster would also hold back the election with which a pack ends.
     let master = view.open_master().map_or_else(|| "MASTER".to_owned(), |id| view.name(id));
+    let is_limited = Settings::from_texts(&view.state.settings).rate > 0;
+    let raise_rate = if is_limited { "raise pack.rate, or " } else { "" };
     let why = format!(
         "the pack cannot finish: elections have interrupted it {count} times. The log shows why. Fix that cause, or \
-         raise pack.rate if you have set that limit, or keep the master with `packmaster ctl pause {master}` \
-         until the pack has finished"
+         {raise_rate}keep the master with `packmaster ctl pause {master}` until the pack has finished"
     );
     Some(Advice::ReadLog { name, why })
 }

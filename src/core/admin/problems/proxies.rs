@@ -1,6 +1,57 @@
 //! Proxies that cannot serve their clients.
 
+use std::collections::BTreeMap;
+
+use packmaster_proto::control::proxy_trouble::Cause;
+
 use super::{Facts, Finding};
+use crate::admin::model::Verdict;
+
+/// The names of the proxies that cannot serve, each with its cause. A proxy reports to all nodes, and is listed once.
+fn troubles<'a>(facts: &Facts<'a>) -> BTreeMap<&'a str, Cause> {
+    let mut causes = BTreeMap::new();
+    for trouble in facts.view.fresh_beats().flat_map(|(_, beat)| &beat.report().troubled_proxies) {
+        // What a proxy says about itself is worth more than its silence.
+        let cause = causes.entry(trouble.name.as_str()).or_insert(trouble.cause());
+        if *cause == Cause::Silent {
+            *cause = trouble.cause();
+        }
+    }
+    causes
+}
+
+pub(super) fn not_ready(facts: &Facts<'_>) -> Vec<Finding> {
+    let finding = |(name, cause): (&str, Cause)| {
+        let why = match cause {
+            Cause::NoMaster => ": it reaches no master",
+            Cause::NoMajority => ": its master has no majority",
+            Cause::NoData => ": it gets no data, although nodes answer its pings",
+            Cause::OtherCause => "",
+            Cause::Silent => return None,
+        };
+        let advice = format!(
+            "packmaster proxy status  # on the host of {name}: shows how the proxy sees each node. If the cluster is \
+             available, check the firewalls and the MTU between that host and the nodes"
+        );
+        Some(Finding::new(format!("The proxy {name} cannot serve{why}."), advice).about(name))
+    };
+    troubles(facts).into_iter().filter_map(finding).collect()
+}
+
+/// The cluster cannot tell a proxy that is cut off from one whose host was shut down for good. So this is no warning.
+pub(super) fn silent(facts: &Facts<'_>) -> Vec<Finding> {
+    // The answering node may be the one that is cut off.
+    if facts.status.verdict == Verdict::Unavailable {
+        return Vec::new();
+    }
+    let finding = |(name, _): (&str, Cause)| {
+        let advice = format!(
+            "packmaster proxy status  # on the host of {name}: shows whether the proxy runs, and why it reaches no node"
+        );
+        Finding::new(format!("No node hears the proxy {name} any more."), advice).about(name)
+    };
+    troubles(facts).into_iter().filter(|(_, cause)| *cause == Cause::Silent).map(finding).collect()
+}
 
 pub(super) fn of_other_cluster(facts: &Facts<'_>) -> Vec<Finding> {
     let finding = |name: &String| {

@@ -88,6 +88,9 @@ fn below_nodes(status: &Status, short_facts: Option<String>, width: usize) -> St
         out.push_str(&if_master_died(status));
     }
     out.push_str(&status.durability_now.lines(&status.durability));
+    if is_full {
+        out.push_str(&status.durability_now.loss_lines());
+    }
     out.push_str(&short_facts.unwrap_or_else(|| facts(status)));
     if is_full || !status.backups.is_empty() {
         out.extend(
@@ -283,7 +286,7 @@ fn scrubs(status: &Status, with_usual: bool) -> String {
         (!both.is_empty()).then(|| format!("{}: {}", node.name, both.join(", ")))
     });
     let repaired: Vec<String> = repaired.collect();
-    if !repaired.is_empty() {
+    if with_usual && !repaired.is_empty() {
         out.push_str(&format!("repaired {}\n", repaired.join(" · ")));
     }
     out

@@ -17,6 +17,13 @@ pub(super) fn own_heartbeat(core: &Core) -> Beat {
     beat
 }
 
+/// The heartbeat for this node's own status. It adds what each node notices itself, and so need not send.
+pub(super) fn status_heartbeat(core: &Core) -> Beat {
+    let mut beat = full_heartbeat(core);
+    beat.report_mut().troubled_proxies.extend(core.proxies.silent());
+    beat
+}
+
 /// The heartbeat with the report for people and scripts.
 pub fn full_heartbeat(core: &Core) -> Beat {
     let cx = &core.cx;
@@ -32,6 +39,7 @@ pub fn full_heartbeat(core: &Core) -> Beat {
     report.clients = of_proxies.fold(core.clients.count() as u64, u64::saturating_add);
     report.lacking = core.heartbeats.lacking();
     report.stray_proxies = core.proxies.strays(cx);
+    report.troubled_proxies = core.proxies.troubles();
     report.commit_latency = core.clients.commit_latency(cx);
     report.scrub = Some(core.scrub.scrubbing(cx));
     report.unrestored_from = cx.voter.unrestored_at().map_or(0, |offset| offset + 1);

@@ -127,7 +127,14 @@ async fn serve(
 }
 
 async fn deliver(hook: &Hook, event: &Event, log: &Logger) -> NoteHook {
-    let about = format!("{} for {} {}", hook.name, event.event.name(), event.state);
+    let code = event.problem.as_ref().map(|problem| format!(" {}", problem.code));
+    let about = format!(
+        "{} for {}{} {}",
+        hook.name,
+        event.event.name(),
+        code.unwrap_or_default(),
+        event.state
+    );
     let (mut attempt, mut retry) = (1, RETRY);
     loop {
         let mut output = Vec::new();

@@ -131,6 +131,11 @@ fn cluster(status: &Status, out: &mut Exposition) {
         "held_back_bytes", "Most bytes that any node keeps only for lagging members or the archive."
             => status.held_back.as_ref().map_or(0, |held| held.bytes);
         "decisions_total", "Number of decisions made so far." => status.decisions;
+        "problem", "1 for each problem that the status lists at present.", for problem in &status.problems => {
+            "code": &problem.code,
+            "severity": problem.severity.as_str(),
+            "subject": problem.subject.as_deref().unwrap_or_default()
+        } true;
     }
     out.family("packmaster_durability", "The cluster setting as a label; the value is always 1.");
     out.sample(&[("setting", &status.durability)], 1.0);

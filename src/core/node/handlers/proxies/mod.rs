@@ -9,10 +9,12 @@ mod feed;
 mod follower;
 mod pieces;
 mod proof;
+mod silent;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use packmaster_proto::control::ProxyReport;
+use packmaster_proto::control::proxy_trouble::Cause;
+use packmaster_proto::control::{ProxyReport, ProxyTrouble};
 use packmaster_proto::proxy::link_message::Kind;
 use packmaster_proto::proxy::{LinkMessage, Member, NodeState, Ping, Pong};
 use packmaster_proto::replication as pb;
@@ -22,6 +24,8 @@ use serde::{Deserialize, Serialize};
 use self::expiry::DeadProxyDetector;
 use self::feed::LastGenerationFlip;
 use self::follower::FollowingProxy;
+use self::silent::ProxySightings;
+use crate::admin::readiness::cut_off_ms;
 use crate::admin::shell::printable;
 use crate::delays::{LINK_SILENT_MS, NODE_SILENT_MS, PING_EVERY_MS, RetryTimer};
 use crate::mutants::{self, Mutant};
@@ -35,6 +39,8 @@ use crate::types::{BootId, ConnId, Generation, LinkId, NodeId, Now, Seq};
 const NAME_MAX: usize = 64;
 /// A report names at most this many proxies of other clusters.
 const STRAYS_MAX: usize = 16;
+/// A report names at most this many proxies that cannot serve.
+const TROUBLES_MAX: usize = 16;
 const PONG_EVERY_US: u64 = PING_EVERY_MS * 1500;
 /// While a long message arrives, the proxy's pings wait behind it. So the node sends a pong unasked at this interval.
 const PONG_WHILE_READING_US: u64 = 20_000;
@@ -50,6 +56,7 @@ pub struct ConnectedProxies {
     /// The number of disk reads for proxies so far.
     reads: u64,
     expiry: DeadProxyDetector,
+    sightings: ProxySightings,
     /// The proxies whose positions this process has seen to be in this node's history (`proof`).
     known: BTreeSet<BootId>,
     /// The members that keep data, as they are reported to proxies.
@@ -70,6 +77,8 @@ struct ProxyConnection {
     sends_busy: bool,
     /// The proxy's name, if it belongs to another cluster and reaches no node of that cluster.
     stray: Option<String>,
+    /// The proxy's name and the `Cause`, if its last ping has said that it cannot serve.
+    trouble: Option<(String, i32)>,
 }
 
 impl ConnectedProxies {
@@ -83,6 +92,7 @@ impl ConnectedProxies {
             knows_members: false,
             sends_busy: false,
             stray,
+            trouble: None,
         };
         self.links.insert(link, opened);
         self.learn_members(cx);
@@ -120,6 +130,8 @@ impl ConnectedProxies {
                 }
                 link.sends_busy = ping.takes_busy && cx.setup.timing.stall_ms.is_some();
                 link.stray = (!ping.stray.is_empty()).then(|| link.name(&ping.stray));
+                link.trouble =
+                    ping.trouble.map(|trouble| (link.name(&trouble.name), trouble.cause));
                 link.pong(id, ping.sent_us, state, &self.members, cx);
             }
             (Kind::Follow(follow), _)
@@ -218,6 +230,9 @@ impl ConnectedProxies {
         if self.expiry.is_due(cx) {
             self.expiry.poll(&self.report(cx), cx);
         }
+        if self.sightings.is_due(cx) {
+            self.sightings.update(&self.report(cx), cx);
+        }
     }
 
     /// Called at the end of every step. `serving`: whether this node serves its own clients; `counts`: for `ctl top`.
@@ -267,6 +282,19 @@ impl ConnectedProxies {
         heard.filter_map(|link| link.stray.clone()).take(STRAYS_MAX).collect()
     }
 
+    /// The proxies that tell this node that they cannot serve.
+    pub fn troubles(&self) -> Vec<ProxyTrouble> {
+        let troubles = self.links.values().filter_map(|link| link.trouble.clone());
+        troubles.map(|(name, cause)| ProxyTrouble { name, cause }).take(TROUBLES_MAX).collect()
+    }
+
+    /// The proxies that no node hears any more.
+    pub fn silent(&self) -> impl Iterator<Item = ProxyTrouble> {
+        let trouble =
+            |name: &str| ProxyTrouble { name: name.to_owned(), cause: Cause::Silent.into() };
+        self.sightings.silent().take(TROUBLES_MAX).map(trouble)
+    }
+
     /// Notes the proxies whose positions other nodes have verified.
     fn learn_known(&mut self, cx: &Context) {
         let beats = cx.control.members().filter_map(|member| cx.peers.health().beat(member.id));
@@ -304,6 +332,28 @@ fn state(serving: bool, counts: bool, cx: &Context) -> NodeState {
     }
 }
 
+/// Whether this node's master has heard no majority of the voters for as long as makes a node fail `/ready`.
+fn lacks_majority(cx: &Context) -> bool {
+    let Some(((_, master), elected)) = peers::followed_master(cx).zip(cx.control.mastership())
+    else {
+        return false;
+    };
+    let health = cx.peers.health();
+    let views = match health.beat(master) {
+        _ if master == cx.setup.id => &health.views(cx.now),
+        Some(beat) => &beat.views,
+        None => return false,
+    };
+    let limit_ms = cut_off_ms(cx.setup.timing.beat_ms);
+    let is_missing = |voter: &&NodeId| {
+        let is_silent = views.iter().any(|view| view.node == voter.0 && view.silent_ms >= limit_ms);
+        let abstains = health.beat(**voter).is_some_and(|beat| !beat.takes_part);
+        **voter != master && (is_silent || (abstains && peers::is_heard(**voter, cx)))
+    };
+    let missing = elected.voters.iter().filter(is_missing).count();
+    elected.voters.len() - missing < majority(elected.voters.len())
+}
+
 impl ProxyConnection {
     fn pong(
         &mut self,
@@ -324,6 +374,7 @@ impl ProxyConnection {
             state: Some(state),
             members: if knows_members { Vec::new() } else { members.to_vec() },
             sends_busy: self.sends_busy,
+            lacks_majority: lacks_majority(cx),
         };
         cx.out.push(Action::on_link(id, 0, Kind::Pong(pong)));
     }

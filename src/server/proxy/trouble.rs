@@ -1,0 +1,35 @@
+//! Tells the nodes that this proxy cannot serve, so that the cluster's status names it.
+
+use packmaster_core::proxy::Proxy;
+use packmaster_core::types::Now;
+use packmaster_proto::control::ProxyTrouble;
+use packmaster_proto::proxy::Ping;
+
+/// A start or an election makes clients wait for less than this, and is not reported.
+const REPORTED_AFTER_MS: u64 = 2000;
+
+/// Measures for how long the proxy has been unable to serve.
+pub(super) struct TroubleReporter {
+    name: String,
+    since: Option<Now>,
+}
+
+impl TroubleReporter {
+    pub(super) fn new(name: String) -> TroubleReporter {
+        TroubleReporter { name, since: None }
+    }
+
+    /// The trouble to add to `ping`. A proxy of another cluster says that in its pings already.
+    pub(super) fn report(&mut self, proxy: &Proxy, ping: &Ping, now: Now) -> Option<ProxyTrouble> {
+        let cause = proxy.trouble();
+        if cause.is_none() || !ping.stray.is_empty() {
+            self.since = None;
+            return None;
+        }
+        let since = *self.since.get_or_insert(now);
+        if now.since_ms(since) < REPORTED_AFTER_MS {
+            return None;
+        }
+        Some(ProxyTrouble { name: self.name.clone(), cause: cause?.into() })
+    }
+}
