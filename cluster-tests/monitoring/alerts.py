@@ -109,7 +109,7 @@ def kills(play, prometheus):
     play.quarantine_n3()
     proxy = play.spawn(BINARY, 'proxy', '--listen', play.home / 'waiting.sock', '--nodes', play.env['PACKMASTER_NODES'],
                        '--tls', play.home / 'certs/proxy-waiting', f'--set=listen.http=127.0.0.1:{play.port_base + 19}')
-    prometheus.expect('Unavailable', 'Quarantined', 'ReplicaBehind', 'NodeNotInSync', 'ProxyNotReady')
+    prometheus.expect('Unavailable', 'Quarantined', 'ReplicaBehind', 'NodeNotInSync', 'ProxyNotReady', 'Problem')
     proxy.kill()
     play.launch('n2')
 
@@ -308,7 +308,7 @@ def check_schemas(play):
 
 def main():
     run('promtool', 'check', 'config', DEPLOY / 'prometheus.yml')
-    run('promtool', 'test', 'rules', DEPLOY / 'alerts.test.yml')
+    run('promtool', 'test', 'rules', DEPLOY / 'alerts.test.yml', DEPLOY / 'alerts.slow-scrapes.test.yml')
     with Playground(7330) as play:
         sudo = ['sudo'] if os.geteuid() else []
         (play.home / 'n3').mkdir()

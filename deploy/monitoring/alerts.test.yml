@@ -656,3 +656,24 @@ tests:
               summary: "A pack of packmaster cannot finish, because elections keep interrupting it."
               runbook_url: deploy/guides/trouble.md#packmasterpackinterrupted
       - {alertname: PackmasterPackInterrupted, eval_time: 95m}
+  - interval: 1m
+    external_labels: {runbooks: deploy}
+    input_series:
+      - series: packmaster_problem{job="packmaster",instance="db1",code="clock_wrong",severity="warning",subject="n3"}
+        values: _x20 1+0x39 stale
+      - series: packmaster_problem{job="packmaster",instance="db2",code="clock_wrong",severity="warning",subject="n3"}
+        values: _x20 1+0x39 stale
+      - series: packmaster_problem{job="packmaster",instance="db1",code="archive_failing",severity="warning"}
+        values: 1+0x120
+      - series: packmaster_problem{job="packmaster",instance="db1",code="peer_port_open",severity="info"}
+        values: 1+0x120
+    alert_rule_test:
+      - {alertname: PackmasterProblem, eval_time: 24m}
+      - alertname: PackmasterProblem
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: packmaster, code: clock_wrong, subject: n3}
+            exp_annotations:
+              summary: "packmaster has the problem clock_wrong (n3)."
+              runbook_url: deploy/guides/trouble.md#packmasterproblem
+      - {alertname: PackmasterProblem, eval_time: 61m}
