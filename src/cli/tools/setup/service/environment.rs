@@ -11,6 +11,8 @@ use crate::client::units::SystemdUnit;
 const HEAD: &str = "# Variables for the service, such as AWS_ACCESS_KEY_ID=... for an archive in S3.\n\
                     # After a change, run `packmaster service`.\n";
 
+const SESSION_TOKENS: [&str; 2] = ["AWS_SESSION_TOKEN", "AWS_TOKEN"];
+
 /// The file's path: outside the data directory, so that a system service's user cannot make systemd read other files.
 pub(super) fn file(unit: &SystemdUnit) -> PathBuf {
     // A unit of a user is in CONFIG/systemd/user.
@@ -21,7 +23,7 @@ pub(super) fn file(unit: &SystemdUnit) -> PathBuf {
         .join(Path::new(&unit.name).with_extension("env"))
 }
 
-/// Adds the variables `AWS_*` of this command, and keeps all others.
+/// Adds the variables `AWS_*` of this command, and keeps all others, except for the session token of a replaced key.
 pub(super) fn update(file: &Path) -> Result<()> {
     let variables = std::env::vars_os()
         .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
@@ -31,21 +33,27 @@ pub(super) fn update(file: &Path) -> Result<()> {
 
 fn merged(present: &str, variables: impl Iterator<Item = (String, String)>) -> String {
     let mut lines = Vec::from_iter(present.lines().map(str::to_owned));
-    for (name, value) in
-        variables.filter(|(name, value)| name.starts_with("AWS_") && !value.contains('\n'))
-    {
+    let variables = Vec::from_iter(
+        variables.filter(|(name, value)| name.starts_with("AWS_") && !value.contains('\n')),
+    );
+    // A session token is valid only with its own key. If the new key has one, it is added below.
+    if variables.iter().any(|(name, _)| name == "AWS_ACCESS_KEY_ID") {
+        lines.retain(|line| !SESSION_TOKENS.iter().any(|name| assigns(line, name)));
+    }
+    for (name, value) in variables {
         // systemd.exec(5): in double quotes, a backslash protects these characters.
         let escape = |c: char| "\"\\`$".contains(c).then_some('\\').into_iter().chain([c]);
         let line = format!("{name}=\"{}\"", String::from_iter(value.chars().flat_map(escape)));
-        match lines
-            .iter_mut()
-            .rfind(|old| old.split('=').next().is_some_and(|old| old.trim() == name))
-        {
+        match lines.iter_mut().rfind(|old| assigns(old, &name)) {
             Some(old) => *old = line,
             None => lines.push(line),
         }
     }
     lines.join("\n") + "\n"
+}
+
+fn assigns(line: &str, name: &str) -> bool {
+    line.split_once('=').is_some_and(|(left, _)| left.trim() == name)
 }
 
 /// The files that variables name, such as `AWS_CA_BUNDLE`.
@@ -75,6 +83,20 @@ pub(super) fn store(file: &Path, text: &str, mode: u32) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_session_token_goes_with_its_key() {
+        let present = "AWS_ACCESS_KEY_ID=\"old\"\nAWS_SESSION_TOKEN=\"old\"\n";
+        let with = |names: &[&str]| {
+            merged(present, names.iter().map(|name| ((*name).to_owned(), "new".to_owned())))
+        };
+        assert_eq!(with(&[]), present);
+        assert_eq!(with(&["AWS_ACCESS_KEY_ID"]), "AWS_ACCESS_KEY_ID=\"new\"\n");
+        assert_eq!(
+            with(&["AWS_ACCESS_KEY_ID", "AWS_SESSION_TOKEN"]),
+            present.replace("old", "new")
+        );
+    }
 
     #[test]
     fn new_variables_are_quoted_and_replace_only_their_own_lines() {
