@@ -341,6 +341,9 @@ fn state(view: &ClusterView, id: NodeId) -> String {
     if view.is_starting(id) {
         return "starting".to_owned();
     }
+    if view.has_other_database_at(id) {
+        return "another database, or a node with another CA, runs at its address".to_owned();
+    }
     if view.refused.contains(&id) && id != view.own {
         return "down: its port refuses connections".to_owned();
     }

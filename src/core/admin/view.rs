@@ -33,6 +33,8 @@ pub struct ClusterView {
     pub other_disks: BTreeMap<NodeId, bool>,
     /// Members that believe they are the only member: their directory is new, or from before the cluster grew.
     pub believe_to_be_alone: BTreeSet<NodeId>,
+    /// Members at whose address the last attempt to connect has met a certificate of another CA.
+    pub other_authorities: BTreeSet<NodeId>,
     /// A member that has a Raft leader knows the answering node by a different disk.
     pub own_disk_is_strange: bool,
     /// Nodes that ask to join, as they describe themselves.
@@ -162,6 +164,15 @@ impl ClusterView {
         let mut told = self.beat(self.own).into_iter().flat_map(|beat| &beat.report().disbeliefs);
         self.refused.contains(&id)
             && told.any(|told| told.node == id.0 && told.what == super::model::STARTING)
+    }
+
+    /// Whether the process at this member's address seems to belong to another database, since it has another CA. With
+    /// certificates that were issued by hand, a wrong file is the likelier cause.
+    pub(super) fn has_other_database_at(&self, id: NodeId) -> bool {
+        self.other_authorities.contains(&id)
+            && self.accepting.contains(&id)
+            && self.fresh_beat(id).is_none()
+            && super::authority::report(self, self.own).is_some()
     }
 
     /// The member with this id, if the replicated state has one.

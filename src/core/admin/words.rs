@@ -55,6 +55,7 @@ pub(super) fn oddity_name(kind: OddityKind) -> &'static str {
         OddityKind::Configuration => "configuration",
         OddityKind::Unprotected => "unprotected",
         OddityKind::TurnsAway => "turns away",
+        OddityKind::OtherAuthority => "other authority",
     }
 }
 

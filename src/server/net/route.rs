@@ -40,6 +40,8 @@ pub enum ConnectFailure {
     Reset(String),
     /// The peer answers but refuses this connection.
     TurnedAway(String),
+    /// The process that answers has a certificate of a CA that this side does not trust.
+    OtherAuthority(String),
     /// The connection was accepted, but no usable answer came.
     Unusable(String),
     Other(String),

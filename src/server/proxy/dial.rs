@@ -140,6 +140,7 @@ impl Dialer {
             ConnectFailure::Other(why) => LinkDownReason::Unreachable(why),
             ConnectFailure::Reset(why)
             | ConnectFailure::TurnedAway(why)
+            | ConnectFailure::OtherAuthority(why)
             | ConnectFailure::Unusable(why) => LinkDownReason::Refused(why),
         })?;
         tune(&stream).map_err(|error| LinkDownReason::Unreachable(error.to_string()))?;

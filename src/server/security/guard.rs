@@ -48,7 +48,14 @@ pub enum HandshakeError {
 }
 
 impl HandshakeError {
-    pub(super) fn of(error: io::Error) -> HandshakeError {
+    /// Whether a handshake has failed because no trusted CA has issued the other side's certificate.
+    pub(crate) fn is_other_authority(error: &io::Error) -> bool {
+        use rustls::CertificateError::{BadSignature, UnknownIssuer};
+        let cause = error.get_ref().and_then(|inner| inner.downcast_ref());
+        matches!(cause, Some(rustls::Error::InvalidCertificate(UnknownIssuer | BadSignature)))
+    }
+
+    pub(crate) fn of(error: io::Error) -> HandshakeError {
         match error.get_ref().and_then(|inner| inner.downcast_ref()) {
             Some(rustls::Error::InvalidMessage(_)) => HandshakeError::Missing,
             Some(tls) => HandshakeError::Refused(words::of_tls(tls)),
@@ -111,12 +118,16 @@ impl TransportSecurity {
 
     /// Protects a connection to another node. The caller limits the time.
     pub async fn connect(&self, stream: TcpStream) -> Result<MaybeTlsStream, HandshakeError> {
+        self.handshake(stream).await.map_err(HandshakeError::of)
+    }
+
+    /// Like `connect`, with an error that still has the cause that rustls gave.
+    pub(crate) async fn handshake(&self, stream: TcpStream) -> io::Result<MaybeTlsStream> {
         let TransportSecurity::Tls { keys, .. } = self else {
             return Ok(MaybeTlsStream::Plain(stream));
         };
         let connector = TlsConnector::from(keys.get().client.clone());
-        let connected = connector.connect(any_name(), stream).await;
-        Ok(MaybeTlsStream::Tls(Box::new(connected.map_err(HandshakeError::of)?.into())))
+        Ok(MaybeTlsStream::Tls(Box::new(connector.connect(any_name(), stream).await?.into())))
     }
 
     /// Returns the reason when an open connection must end because of the certificate that the other side has `shown`

@@ -124,6 +124,25 @@ impl NodeLocation {
         }
     }
 
+    /// A further sentence for a node in a container, whose id is valid only until the container is removed.
+    pub(super) fn if_container_is_gone(&self) -> &'static str {
+        let container = self.process.as_ref().and_then(|process| process.container.as_ref());
+        if container.is_some_and(|container| container.manager() != Manager::Kubernetes) {
+            ". If that container was removed, create a new one with the same volume, as `docker-compose up -d` does"
+        } else {
+            ""
+        }
+    }
+
+    /// Further sentences on what to do if the command of `start` finds nothing to start.
+    pub(super) fn if_start_fails(&self) -> String {
+        let mut text = self.if_container_is_gone().to_owned();
+        if self.is_enrolled() {
+            text += ". If its data directory is lost, follow \"A lost disk\" in guides/trouble.md";
+        }
+        text
+    }
+
     pub(super) fn is_restarted_by_playground(&self) -> bool {
         self.process.as_ref().is_some_and(|process| process.playground_restarts)
     }

@@ -49,6 +49,17 @@ fn runs_unheard(view: &ClusterView, id: NodeId) -> bool {
         && !view.other_disks.contains_key(&id)
 }
 
+/// Advice for a member at whose address a process with another CA answers.
+pub(super) fn other_database(at: NodeLocation) -> Advice {
+    let why = format!(
+        "is not what answers at {}: that process has a certificate of another CA. If `serve` has created a new \
+         database there, stop it, since its commits do not reach this cluster. Then mount the old disk, or follow \"A \
+         lost disk\" in guides/trouble.md. If the CA was replaced, invite the node that has missed that again",
+        at.peer
+    );
+    Advice::LookAtDirectory { at, why }
+}
+
 /// Advises a rescue, the last resort, if the nodes that answer can elect no Raft leader or master, and no others run.
 pub(super) fn rescue(view: &ClusterView) -> Option<Advice> {
     if view.raft_voters().into_iter().any(|id| runs_unheard(view, id)) {

@@ -34,6 +34,9 @@ pub(super) fn for_node(view: &ClusterView, member: &Member, node: &NodeStatus) -
     if view.is_starting(NodeId(member.id)) {
         return Some(Advice::AskHowFar { at });
     }
+    if view.has_other_database_at(NodeId(member.id)) {
+        return Some(lost::other_database(at));
+    }
     if !node.answering {
         // The other nodes refuse a node whose certificate has expired.
         if let Some(expired) =

@@ -42,14 +42,18 @@ impl Advice {
             ),
             Advice::Start { at } => (
                 at.start(),
-                format!("{at} does not answer: its port refuses connections, so it is not running"),
+                format!(
+                    "{at} does not answer: its port refuses connections, so it is not running{}",
+                    at.if_start_fails()
+                ),
             ),
             Advice::Restart { at } => (
                 at.restart(),
                 format!(
                     "{at} does not answer: it hangs, or its host or the network is down. If `{}` works on that host, \
-                     check the network instead",
-                    at.ask()
+                     check the network instead{}",
+                    at.ask(),
+                    at.if_container_is_gone()
                 ),
             ),
             Advice::AskIt { at } if at.process.is_some() => (

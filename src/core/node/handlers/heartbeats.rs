@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use packmaster_proto::control::peer_message::Kind;
-use packmaster_proto::control::{Beat, Disbelief, Lacking, NodeReport};
+use packmaster_proto::control::{Beat, Disbelief, Lacking, NodeReport, OddityKind};
 use serde::{Deserialize, Serialize};
 
 use self::lag::OldestMissingByMember;
@@ -101,7 +101,9 @@ fn note_what_it_had(from: NodeId, beat: &Beat, cx: &mut Context) {
 }
 
 fn told_disbeliefs(cx: &Context) -> Vec<Disbelief> {
-    let told = cx.peers.disbelieved().iter().map(|(node, kind, claim)| Disbelief {
+    let shared =
+        cx.peers.disbelieved().iter().filter(|(_, kind, _)| *kind != OddityKind::OtherAuthority);
+    let told = shared.map(|(node, kind, claim)| Disbelief {
         node: node.0,
         kind: kind.into(),
         what: claim.text.clone(),

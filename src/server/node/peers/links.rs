@@ -257,6 +257,7 @@ impl Links {
                 log: log.new(slog::o!("peer" => peer.name.clone(), "lane" => lane.as_str_name().to_lowercase())),
                 up: false,
                 failing: false,
+                meets_other_authority: false,
                 turned_away: None,
             };
             self.tasks.spawn_on(dialler.run(), runtime);
@@ -399,6 +400,8 @@ struct OutboundLinkTask {
     up: bool,
     /// An attempt to connect has failed, and that was logged.
     failing: bool,
+    /// The last attempt has met a certificate of another CA, and the core knows that.
+    meets_other_authority: bool,
     /// Since when the peer answers but refuses this connection, and whether that was reported.
     turned_away: Option<(Instant, bool)>,
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest};
-use packmaster_proto::control::{Beat, PeerView};
+use packmaster_proto::control::{Beat, OddityKind, PeerView};
 use prost::Message;
 
 use crate::admin::view::{ClusterView, LastBeat};
@@ -69,6 +69,11 @@ fn cluster_view(own: &Beat, cx: &Context) -> ClusterView {
         }
         if believes_to_be_alone(id, cx) {
             view.believe_to_be_alone.insert(id);
+        }
+    }
+    for (id, kind, _) in cx.peers.disbelieved().iter() {
+        if kind == OddityKind::OtherAuthority {
+            view.other_authorities.insert(id);
         }
     }
     let with_other_disks = cx

@@ -179,7 +179,10 @@ pub fn on_peer_odd(peer: NodeId, kind: OddityKind, what: &str, cx: &mut Context)
                 slog::warn!(cx.log, "a member has a different configuration"; "node" => node, "what" => what);
             }
             // These kinds are logged by the code that detects them.
-            OddityKind::Number | OddityKind::Unprotected | OddityKind::TurnsAway => {}
+            OddityKind::Number
+            | OddityKind::Unprotected
+            | OddityKind::TurnsAway
+            | OddityKind::OtherAuthority => {}
         }
         cx.heartbeat_soon();
     }

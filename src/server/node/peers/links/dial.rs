@@ -18,8 +18,8 @@ use crate::net::connection::Connection;
 use crate::net::frame;
 use crate::net::frame::{FrameReader, HELLO_BYTES_MAX};
 use crate::net::route::{ConnectFailure, PeerConnector};
-use crate::node::peers::agreed;
 use crate::node::peers::hello::HelloError;
+use crate::node::peers::{agreed, former_members};
 use crate::runtime::backoff::Backoff;
 use crate::security::{HandshakeError, MaybeTlsStream, explain};
 use crate::system::lock;
@@ -31,6 +31,9 @@ const _: () = assert!(BACKOFF.longest.as_millis() + 100 < FOUND_AFTER_MS as u128
 /// Longest pause if the peer answers but refuses the connection. The listener reports when that may have changed
 /// (`InboundPeerNotifier::heard`).
 const TURNED_AWAY_BACKOFF_MAX: Duration = Duration::from_secs(2);
+// A member must also reach a `serve` that is about to create an empty database at the peer's address.
+const _: () =
+    assert!(TURNED_AWAY_BACKOFF_MAX.as_millis() + 400 < former_members::LISTEN_FOR.as_millis());
 /// A refusal is logged only after this time: each side is refused until both have connected once (`tokens`).
 const TURNED_AWAY_LOG_AFTER: Duration = Duration::from_secs(1);
 /// A dying process closes its listening socket and its connections one after the other. A connection made in between is
@@ -77,7 +80,10 @@ impl OutboundLinkTask {
             if self.queued.is_closed() {
                 return;
             }
-            let turned_away = matches!(failure, ConnectFailure::TurnedAway(_));
+            let turned_away = matches!(
+                failure,
+                ConnectFailure::TurnedAway(_) | ConnectFailure::OtherAuthority(_)
+            );
             // While the control lane is open, the peer is running, so messages for this lane continue to wait.
             if !(turned_away && self.lane != Lane::Control && self.control_is_open()) {
                 self.on_failure(&failure);
@@ -95,6 +101,7 @@ impl OutboundLinkTask {
     fn on_open(&mut self) {
         self.tell("connected", "");
         self.is_turned_away("");
+        self.report_other_authority(false);
         self.failing = false;
         self.turned_away = None;
         self.routes.is_open();
@@ -132,11 +139,13 @@ impl OutboundLinkTask {
             ConnectFailure::Starting => STARTING,
             ConnectFailure::Reset(why)
             | ConnectFailure::TurnedAway(why)
+            | ConnectFailure::OtherAuthority(why)
             | ConnectFailure::Unusable(why)
             | ConnectFailure::Other(why) => why,
         };
+        self.report_other_authority(matches!(failure, ConnectFailure::OtherAuthority(_)));
         match failure {
-            ConnectFailure::TurnedAway(_) => {
+            ConnectFailure::TurnedAway(_) | ConnectFailure::OtherAuthority(_) => {
                 let (since, told) = self.turned_away.get_or_insert_with(|| (Instant::now(), false));
                 if since.elapsed() >= TURNED_AWAY_LOG_AFTER && !std::mem::replace(told, true) {
                     self.tell("cannot connect", why);
@@ -166,6 +175,7 @@ impl OutboundLinkTask {
                 }
                 ConnectFailure::Reset(_)
                 | ConnectFailure::TurnedAway(_)
+                | ConnectFailure::OtherAuthority(_)
                 | ConnectFailure::Unusable(_) => Input::PeerUnusable { peer },
             });
         }
@@ -177,6 +187,16 @@ impl OutboundLinkTask {
         if self.lane == Lane::Control {
             let (peer, kind) = (self.peer.id, OddityKind::TurnsAway);
             self.to_core.put(Input::PeerOdd { peer, kind, what: why.to_owned() });
+        }
+    }
+
+    /// Tells the core when a process with another CA appears at the peer's address, and when it is gone.
+    fn report_other_authority(&mut self, is_met: bool) {
+        if self.lane == Lane::Control && self.meets_other_authority != is_met {
+            self.meets_other_authority = is_met;
+            let what = if is_met { self.peer.peer.clone() } else { String::new() };
+            let kind = OddityKind::OtherAuthority;
+            self.to_core.put(Input::PeerOdd { peer: self.peer.id, kind, what });
         }
     }
 
@@ -296,9 +316,12 @@ impl OutboundLinkTask {
         if self.is_plain.load(Ordering::Relaxed) {
             return Ok(MaybeTlsStream::Plain(stream));
         }
-        let error = match self.guard.connect(stream).await {
+        let error = match self.guard.handshake(stream).await {
             Ok(socket) => return Ok(socket),
-            Err(error) => error,
+            Err(error) if HandshakeError::is_other_authority(&error) => {
+                return Err(ConnectFailure::OtherAuthority(HandshakeError::of(error).to_string()));
+            }
+            Err(error) => HandshakeError::of(error),
         };
         // A version without TLS closes the connection without an answer.
         let has_none = matches!(error, HandshakeError::Missing | HandshakeError::Io(_));
