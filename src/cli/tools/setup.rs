@@ -3,20 +3,25 @@
 //! `packmaster node`, or start a service.
 
 mod addresses;
+mod empty;
 mod imported;
 pub mod join;
 pub mod leave;
+mod leftovers;
 mod restore;
 pub mod serve;
 pub mod service;
 
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use packmaster_core::admin::shell::quoted;
+use packmaster_core::storage::task::CURRENT;
 use packmaster_server::config::RawConfig;
 use packmaster_server::disk::posix::{DirLock, PosixDisk};
 use packmaster_server::enrolment::home::EnrolmentDirectory;
+use packmaster_server::node::listen_check::{ListenCheck, check_new_addresses};
 use packmaster_server::system::fail;
 
 use super::error_text;
@@ -31,8 +36,40 @@ fn exit(command: &str, result: Result<()>) -> ExitCode {
 }
 
 /// The path, quoted for the shell.
-fn word(path: &std::path::Path) -> String {
+fn word(path: &Path) -> String {
     quoted(&path.to_string_lossy())
+}
+
+fn has_database(directory: &Path) -> bool {
+    directory.join(CURRENT).symlink_metadata().is_ok()
+}
+
+/// The directories that `claim` would create, the innermost first.
+fn missing_directories(home: &EnrolmentDirectory) -> Vec<PathBuf> {
+    let missing = home.path().ancestors().take_while(|path| path.symlink_metadata().is_err());
+    missing.map(Path::to_owned).collect()
+}
+
+/// Removes the directories that a failed command has created, if they have nothing but the lock file.
+fn remove_unused(created: &[PathBuf]) {
+    let Some(data) = created.first() else { return };
+    let mut entries = std::fs::read_dir(data).into_iter().flatten().flatten();
+    if !entries.all(|entry| entry.file_name() == "lock") {
+        return;
+    }
+    // Another command may have claimed the directory meanwhile.
+    let Ok(_lock) = PosixDisk::new(data).private().lock() else { return };
+    let _ = std::fs::remove_file(data.join("lock"));
+    for directory in created {
+        let _ = std::fs::remove_dir(directory);
+    }
+}
+
+/// Tries the addresses that `raw` changes, so that a mistyped one is not saved.
+fn check_addresses(home: &EnrolmentDirectory, raw: &RawConfig, as_service: bool) -> Result<()> {
+    let saved = home.read_node().ok().and_then(|saved| saved.check().ok());
+    let check = if as_service { ListenCheck::HostOnly } else { ListenCheck::Bind };
+    check_new_addresses(&with_paths(home, raw.clone()).check()?, saved.as_ref(), check)
 }
 
 /// Creates the directory, and locks it against nodes and other commands. `exec` releases the lock.
@@ -105,5 +142,9 @@ fn refuse_if_left(home: &EnrolmentDirectory) -> Result<()> {
 
 /// Writes the node's configuration with up-to-date paths, since the directory may have been moved.
 fn write_node(home: &EnrolmentDirectory, raw: RawConfig) -> Result<()> {
-    Ok(home.write_node(&RawConfig { data: home.path().to_owned(), tls: home.raw_tls(), ..raw })?)
+    Ok(home.write_node(&with_paths(home, raw))?)
+}
+
+fn with_paths(home: &EnrolmentDirectory, raw: RawConfig) -> RawConfig {
+    RawConfig { data: home.path().to_owned(), tls: home.raw_tls(), ..raw }
 }

@@ -2,7 +2,7 @@
 //!
 //! `command` reads the configuration and starts the node, and `init` forms a cluster with it. `disk_space` waits if the
 //! disk is full. `server` connects the parts: the data directory (`datadir`), `clients`, `peers` and `admin`.
-//! `recording` saves flight recordings.
+//! `recording` saves flight recordings, and `listen_check` tries addresses before they are saved.
 //!
 //! Nothing here looks into a message, except for its sender and the connection that it needs. Nothing here decides what
 //! is durable, who is master, or what a client is told. No lock is held across a wait. Queues into the core are limited
@@ -14,6 +14,7 @@ mod command;
 pub mod datadir;
 mod disk_space;
 pub mod init;
+pub mod listen_check;
 pub mod peers;
 pub(crate) mod recording;
 pub mod server;

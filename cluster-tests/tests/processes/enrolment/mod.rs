@@ -5,6 +5,7 @@ mod authority;
 mod console;
 mod expiry;
 mod hosts;
+mod lost_directory;
 mod right_database;
 mod serve;
 mod tokens;

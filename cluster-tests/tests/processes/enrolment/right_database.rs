@@ -2,14 +2,14 @@
 
 use cluster_tests::fixture::print;
 
-use super::hosts::{Hosts, SERVE, Terminal, wait_for};
+use super::hosts::{Hosts, SERVE, Terminal};
 
 /// A command that sets the value in a file, or through a server if `place` is a port.
-fn set(place: &str, value: &str) -> String {
+pub(super) fn set(place: &str, value: &str) -> String {
     python(place, &format!("c.root['v'] = {value}; c.commit()"))
 }
 
-fn get(place: &str) -> String {
+pub(super) fn get(place: &str) -> String {
     python(place, "print(c.root.get('v'))")
 }
 
@@ -24,13 +24,13 @@ c = Connection({storage}); {code}\""
     )
 }
 
-fn start(hosts: &mut Hosts, host: usize, line: &str) -> Terminal {
+pub(super) fn start(hosts: &mut Hosts, host: usize, line: &str) -> Terminal {
     let node = hosts.start(host, line);
     node.wait_for_text("serving as master");
     node
 }
 
-fn after<'a>(printed: &'a str, words: &str) -> &'a str {
+pub(super) fn after<'a>(printed: &'a str, words: &str) -> &'a str {
     printed.split_once(words).unwrap_or_else(|| panic!("{printed}")).1.lines().next().unwrap()
 }
 
@@ -161,10 +161,8 @@ fn an_imported_file_is_not_served_again_by_a_slightly_different_command() {
 fn the_copy_of_a_first_start_that_has_failed_is_not_served_once_the_file_is_newer() {
     let Some(mut hosts) = Hosts::new() else { return };
     hosts.type_in(0, &set("site.durus", "'monday'"));
-    let other = hosts.start(0, "python -m durus -s --file other.durus --port 2972");
-    wait_for("the other server", || hosts.attempt(0, &get("2972")));
-    hosts.refuses(0, SERVE, "2972");
-    drop(other);
+    // Each address is free, so only the node finds out that it cannot have both.
+    hosts.refuses(0, &format!("{SERVE} --http 0.0.0.0:2972"), "2972");
     hosts.type_in(0, &set("site.durus", "'friday'"));
     let printed = hosts.refuses(0, SERVE, "has never served");
     hosts.type_in(0, after(&printed, "command after you run: "));
@@ -239,7 +237,7 @@ fn a_directory_that_appears_under_an_empty_node_is_left_as_it_is() {
     let real = hosts.serve();
     hosts.writers(0, "w").wait_for_commits();
     real.stop();
-    hosts.type_in(0, "mv site.packmaster unmounted");
+    hosts.type_in(0, "mv site.packmaster unmounted; rm site.durus.created-*");
     let mut empty = hosts.serve();
     let sums = "sha1sum g*.durus raft* identity* promise";
     let before = hosts.type_in(0, &format!("cd unmounted; {sums}"));

@@ -176,6 +176,20 @@ fn leaving_ends_the_cluster_and_keeps_every_commit() {
 }
 
 #[test]
+fn a_repeated_leave_lists_the_members_that_the_first_attempt_has_removed() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    hosts.type_in(0, WRITE);
+    let _nodes = (hosts.serve(), hosts.join(0, 1));
+    hosts.wait_healthy(0, 2);
+    // This makes the last step fail, which renames the configuration.
+    let obstacle = "site.packmaster/packmaster.toml.left";
+    hosts.type_in(0, &format!("mkdir {obstacle}"));
+    hosts.refuses(0, "packmaster leave --yes", "n2 is removed");
+    let left = hosts.type_in(0, &format!("rmdir {obstacle}; packmaster leave second.durus"));
+    assert!(left.contains("service --remove") && left.contains(": n2"), "{left}");
+}
+
+#[test]
 fn a_restored_cluster_has_the_old_settings_and_the_archive_only_if_it_takes_it_over() {
     let Some(mut hosts) = Hosts::new() else { return };
     let archive = hosts.path(0, "shop").display().to_string();

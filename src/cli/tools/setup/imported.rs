@@ -15,7 +15,8 @@ use packmaster_server::node::datadir::import_mark::{EarlierImport, earlier_impor
 use packmaster_server::node::datadir::prepare::FIRST;
 use packmaster_server::system::with_suffix;
 
-use super::word;
+use super::empty::LOST_DISK;
+use super::{has_database, word};
 use crate::tools::{command_replacing, open_read_only};
 
 /// The `mv` command that renames the directory out of the way, and keeps its files.
@@ -45,8 +46,15 @@ pub(super) fn check_earlier(
             way_to_present_data(&earlier, &other)
         );
         let is_same_home = home.is_some_and(|home| home.path() == other.path());
-        if earlier.is_unchanged && (is_same_home || !is_deliberate) {
-            bail!("{text}\nTo use the old file on purpose: rm {}", word(&earlier.mark));
+        // Without the file and without that directory, this would be an empty database in place of a lost one.
+        let replaces_lost = !file.exists() && !has_database(other.path()) && !other.left().exists();
+        if earlier.is_unchanged && (is_same_home || !is_deliberate || replaces_lost) {
+            let purpose = if file.exists() {
+                "use the old file on purpose"
+            } else {
+                "start over with an empty database"
+            };
+            bail!("{text}\nTo {purpose}: rm {}", word(&earlier.mark));
         }
         errln!("warning: {text}");
     }
@@ -57,8 +65,10 @@ fn way_to_present_data(earlier: &EarlierImport, home: &EnrolmentDirectory) -> St
     if home.left().exists() {
         return "Those commits are in the file that `packmaster leave` has written.".to_owned();
     }
-    if home.path().join(CURRENT).symlink_metadata().is_err() {
-        return "That directory is missing or empty: mount its disk, or put it back.".to_owned();
+    if !has_database(home.path()) {
+        return format!(
+            "That directory is missing or empty: mount its disk, or put it back.\n{LOST_DISK}"
+        );
     }
     let options = format!("--file {} --data {}", word(&earlier.file), word(home.path()));
     format!("To serve the current data: {}", command_replacing(&["--file", "--data"], &options))

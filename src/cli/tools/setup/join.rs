@@ -18,7 +18,8 @@ use packmaster_server::{errln, outln, proxy};
 
 use super::addresses::AddressOptions;
 use super::{
-    claim_to_start, exit, imported, refuse_if_left, refuse_if_removed, service, word, write_node,
+    check_addresses, claim_to_start, exit, imported, missing_directories, refuse_if_left,
+    refuse_if_removed, remove_unused, service, word, write_node,
 };
 use crate::client::here;
 use crate::client::units::{self, SystemdUnit};
@@ -120,18 +121,13 @@ fn join(args: &Args) -> Result<()> {
         }
     };
     let role = token.as_ref().map(|token| certified_role(token.role())).or(home.role());
-    let was_there = home.path().exists();
+    let created = missing_directories(&home);
     let started = match &token {
         Some(token) if is_administrator => certify(&home, token),
         _ if role == Some(Certified::Proxy) => start_proxy(&home, token.as_ref(), args),
         _ => start_node(&home, token.as_ref(), args),
     };
-    if started.is_err() && !was_there && !home.tls().exists() {
-        // The token was refused.
-        let _ = std::fs::remove_file(home.path().join("lock"));
-        let _ = std::fs::remove_dir(home.path());
-    }
-    started
+    started.inspect_err(|_| remove_unused(&created))
 }
 
 /// Chooses the directory: the given one, or one that this member or proxy already has on this host, or a new one.
@@ -234,6 +230,7 @@ fn start_node(home: &EnrolmentDirectory, token: Option<&Token>, args: &Args) -> 
     if is_new {
         check_peer_port(&raw)?;
     }
+    check_addresses(home, &raw, args.service)?;
     write_node(home, raw)?;
     if is_new {
         warn_of_shared_host(home)?;
@@ -253,20 +250,24 @@ fn start_node(home: &EnrolmentDirectory, token: Option<&Token>, args: &Args) -> 
 /// Refuses a peer port that is in use. The cluster would reach the other program there, and never admit this node.
 fn check_peer_port(raw: &RawConfig) -> Result<()> {
     let Some(peer) = &raw.listen.peer else { return Ok(()) };
-    let is_taken = TcpListener::bind(peer).is_err_and(|error| error.kind() == ErrorKind::AddrInUse);
     ensure!(
-        !is_taken,
+        !is_in_use(peer),
         "the address {peer} for other nodes is in use: repeat the command with another --port or --peer"
     );
     Ok(())
 }
 
-/// Warns if this host has a member already. Several nodes on loopback are a trial, and need no warning.
+fn is_in_use(address: &str) -> bool {
+    TcpListener::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
+}
+
+/// Warns if another member runs on this host. Several nodes on loopback are a trial, and need no warning.
 fn warn_of_shared_host(home: &EnrolmentDirectory) -> Result<()> {
-    let (own, members) = (home.read_node()?.advertise.unwrap_or_default(), home.note()?.nodes);
-    if own != LOOPBACK
-        && members.iter().any(|peer| host_and_port(peer).is_some_and(|(host, _)| host == own))
-    {
+    let own = home.read_node()?.advertise.unwrap_or_default();
+    // After a reinstallation the cluster still lists this host's former node, but nothing has that node's port.
+    let runs_here =
+        |peer: &String| host_and_port(peer).is_some_and(|(host, _)| host == own) && is_in_use(peer);
+    if own != LOOPBACK && home.note()?.nodes.iter().any(runs_here) {
         errln!(
             "warning: the cluster already has a member at {own}. If this host fails, the cluster loses both members."
         );

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use indicatif::HumanBytes;
 use packmaster_core::admin::model::NodeStatus;
-use packmaster_core::admin::shell::{printable, quoted};
+use packmaster_core::admin::shell::quoted;
 use packmaster_core::admin::words::NodeRole;
 use packmaster_core::datadir::rescue::known_state;
 use packmaster_core::storage::task::CURRENT;
@@ -21,10 +21,12 @@ use packmaster_proto::admin::admin_request::Verb;
 use packmaster_server::config::{RawConfig, host_and_port};
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
+use packmaster_server::node::datadir::creation_mark;
 use packmaster_server::node::datadir::import_mark::earlier_imports;
 use packmaster_server::system::with_suffix;
 use packmaster_server::{errln, outln};
 
+use super::leftovers::Leftovers;
 use super::{claim, exit, refuse_if_left, word};
 use crate::client::here::{self, RunningNode};
 use crate::client::process;
@@ -82,11 +84,12 @@ fn leave(args: &Args) -> Result<()> {
     check_new_file(&file)?;
     tempfile::tempfile_in(place(&file)?.0)
         .with_context(|| format!("cannot write {}: name another file", file.display()))?;
-    let mut leftovers = Vec::new();
+    let mut leftovers = Leftovers::saved(&home);
     if let Some(node) = here::running_in(&home) {
         check_others(&node, args.yes)?;
         try_writing(&home, &file)?;
-        leftovers = elsewhere(&node);
+        leftovers.update(&node);
+        leftovers.save(&home)?;
         remove_others(&node)?;
         process::stop(&home)?;
     }
@@ -109,15 +112,26 @@ fn leave(args: &Args) -> Result<()> {
     for earlier in earlier_imports(&file).iter().filter(|earlier| earlier.data == home.path()) {
         let _ = std::fs::remove_file(&earlier.mark);
     }
+    let original = home.note()?.original;
     std::fs::rename(home.configuration(), home.left())?;
     packmaster_server::disk::private::sync_dir(home.path())?;
+    if let Some(original) = original {
+        creation_mark::remove(&original.path, home.path());
+    }
     let address = stock_address(&raw).unwrap_or_default();
     outln!(
         "The node has stopped. {} has {described}, and is verified. To serve it:\n  durus -s --file {}{address}",
         file.display(),
         word(&file)
     );
-    if let Some(unit) = SystemdUnit::of(&home) {
+    print_leftovers(&home, leftovers);
+    Leftovers::forget(&home);
+    Ok(())
+}
+
+fn print_leftovers(home: &EnrolmentDirectory, leftovers: Leftovers) {
+    let mut leftovers = leftovers.into_lines();
+    if let Some(unit) = SystemdUnit::of(home) {
         let command = unit.removal_command();
         leftovers
             .insert(0, format!("{command}  # on this host: the service, which no longer starts"));
@@ -128,7 +142,6 @@ fn leave(args: &Args) -> Result<()> {
             leftovers.join("\n  ")
         );
     }
-    Ok(())
 }
 
 /// The option with which a stock server takes over the node's port or socket. It names no host, since a stock server
@@ -141,36 +154,6 @@ fn stock_address(raw: &RawConfig) -> Option<String> {
         return Some(format!(" --address {}", quoted(address)));
     }
     host_and_port(address).map(|(_, port)| format!(" --port {port}"))
-}
-
-/// A line for each other member and each proxy, with the command that removes its service.
-fn elsewhere(node: &RunningNode) -> Vec<String> {
-    let member = |other: &NodeStatus| {
-        let directory =
-            other.data_dir.as_deref().map(|directory| format!(" {}", quoted(directory)));
-        format!(
-            "packmaster service --remove{}  # on {}: {}{}",
-            directory.unwrap_or_default(),
-            printable(other.addresses.host()),
-            other.name,
-            if other.answering {
-                ""
-            } else {
-                ", which did not answer and may not know that it was removed"
-            }
-        )
-    };
-    let proxies = node.status.proxies.connected.iter();
-    let proxies = proxies.map(|proxy| {
-        format!(
-            "packmaster service --remove  # on {}: a proxy, which still runs",
-            printable(&proxy.name)
-        )
-    });
-    // A proxy that is just changing its node has no name in the status.
-    let unnamed = (node.status.proxies.silent > 0)
-        .then(|| "packmaster service --remove  # on other hosts with a proxy".to_owned());
-    others(node).into_iter().map(member).chain(proxies).chain(unnamed).collect()
 }
 
 fn others(node: &RunningNode) -> Vec<&NodeStatus> {

@@ -9,12 +9,13 @@ use packmaster_core::datadir::rescue::known_state;
 use packmaster_core::parse;
 use packmaster_core::storage::task::CURRENT;
 use packmaster_server::config::single::{self, SingleNodeArgs};
-use packmaster_server::config::{OneOrMore, RawConfig, host_and_port};
+use packmaster_server::config::{Config, OneOrMore, RawConfig, host_and_port};
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::original::ImportedFileStamp;
 use packmaster_server::enrolment::{address, issuer};
 use packmaster_server::node::admin::archiver::TAKES_OVER;
+use packmaster_server::node::datadir::creation_mark;
 use packmaster_server::node::datadir::prepare::{FIRST, check_import};
 use packmaster_server::node::init::import_now;
 use packmaster_server::outln;
@@ -23,7 +24,10 @@ use packmaster_server::system::normalised;
 
 use super::addresses::AddressOptions;
 use super::restore::ServeRestoreArgs;
-use super::{claim_to_start, exit, imported, refuse_if_removed, service, word, write_node};
+use super::{
+    check_addresses, check_service, claim_to_start, empty, exit, has_database, imported,
+    missing_directories, refuse_if_removed, remove_unused, service, word, write_node,
+};
 use crate::client::{here, process};
 use crate::tools::place;
 use crate::tools::shelf::{past, serve, verify};
@@ -43,6 +47,8 @@ const OTHER_PORTS: u16 = 20;
 The first start imports the file into a directory beside it. The file itself no longer changes; `packmaster leave` \
 writes a current one. The same command starts the node again, and Ctrl-C stops it. Give --host, --port and the other \
 addresses at each start; the remaining options are saved in packmaster.toml in that directory.
+If the file does not exist, the database starts empty, unless a marker file or a member of a cluster shows that a node \
+has been here.
 In a terminal, only warnings and errors of the log are shown; `packmaster ctl log` has the rest. Elsewhere the whole \
 log goes to standard error.
 Examples: packmaster serve --file site.durus --port 2972
@@ -106,13 +112,18 @@ fn packaged_directory(file: &Path) -> Option<PathBuf> {
         .filter(|_| !file.with_extension("packmaster").exists())
 }
 
+impl Args {
+    fn addresses(&self) -> AddressOptions<'_> {
+        AddressOptions {
+            advertise: self.advertise.as_deref(),
+            peer: self.single.peer.as_deref(),
+            http: self.single.http.as_deref(),
+        }
+    }
+}
+
 fn start(args: &Args, file: &Path) -> Result<()> {
-    let addresses = AddressOptions {
-        advertise: args.advertise.as_deref(),
-        peer: args.single.peer.as_deref(),
-        http: args.single.http.as_deref(),
-    };
-    addresses.check()?;
+    args.addresses().check()?;
     if args.service {
         service::check_systemd()?;
     }
@@ -129,13 +140,36 @@ fn start(args: &Args, file: &Path) -> Result<()> {
     let home = EnrolmentDirectory::new(&single::raw(&args.single)?.data)?;
     imported::check_not_a_node(file, &home, args.names_directory)?;
     ensure!(!file.is_dir(), "{} is a directory: name a Durus file", file.display());
-    if home.configuration().exists() || home.path().join(CURRENT).symlink_metadata().is_ok() {
+    if home.configuration().exists() || has_database(home.path()) {
         args.restore.refuse_again(home.path(), file)?;
     }
     let settings = args.restore.write(file)?;
-    let (mut given, file) = (single::raw(&args.single)?, normalised(file)?);
+    let file = normalised(file)?;
+    let mut given = single::raw(&args.single)?;
     given.cluster = given.cluster.trim_start_matches(['.', '-']).to_owned();
-    let config = given.clone().check()?;
+    check_paths(&given.clone().check()?, &file, &home)?;
+    refuse_if_removed(&home)?;
+    if is_new(&home) && (!home.configuration().exists() || home.read_node()?.join.is_none()) {
+        check_new_database(args, &given, &file, &home)?;
+    }
+    let created = missing_directories(&home);
+    let imports =
+        configure(args, given, &file, &home, &settings).inspect_err(|_| remove_unused(&created))?;
+    if !args.service {
+        return Err(home.exec("node", &[]).into());
+    }
+    if imports {
+        import_now(&home.read_node()?.check()?)?;
+    }
+    service::start(&home)
+}
+
+/// Whether the directory has no data: an import creates `FIRST`, and the node's first start the link `CURRENT`.
+fn is_new(home: &EnrolmentDirectory) -> bool {
+    !has_database(home.path()) && home.path().join(FIRST).symlink_metadata().is_err()
+}
+
+fn check_paths(config: &Config, file: &Path, home: &EnrolmentDirectory) -> Result<()> {
     ensure!(
         home.path() != file,
         "the node's directory must not have the same name as the file: name another directory with --data"
@@ -145,39 +179,88 @@ fn start(args: &Args, file: &Path) -> Result<()> {
         "the directory of {} does not exist",
         file.display()
     );
-    // The option is saved, so a mistake would also fail later starts. The data directory is created below.
-    if let Some(directory) = config.log.file.as_deref().and_then(Path::parent) {
-        ensure!(
-            directory.is_dir() || directory == home.path(),
-            "cannot write the --logfile: the directory {} does not exist",
-            directory.display()
-        );
+    // The option is saved, so a mistake would also fail later starts. The data directory is created later.
+    let Some(log) = &config.log.file else { return Ok(()) };
+    let directory = log.parent().unwrap_or(log);
+    ensure!(
+        !log.is_dir() && log != home.path(),
+        "the --logfile {} is a directory: name a file in it",
+        log.display()
+    );
+    if directory == home.path() {
+        return Ok(());
     }
-    refuse_if_removed(&home)?;
-    // An import creates the file `FIRST`, and the first start of the node creates the link `CURRENT`.
-    let is_new =
-        [CURRENT, FIRST].iter().all(|name| home.path().join(name).symlink_metadata().is_err());
+    ensure!(
+        directory.is_dir(),
+        "cannot write the --logfile: the directory {} does not exist",
+        directory.display()
+    );
+    let changed = if log.exists() { log.as_path() } else { directory };
+    rustix::fs::access(changed, rustix::fs::Access::WRITE_OK)
+        .with_context(|| format!("cannot write the --logfile {}", log.display()))
+}
+
+/// Refuses to create a database from a stale or unfit file, or an empty one where a node has been. Creates nothing.
+fn check_new_database(
+    args: &Args,
+    given: &RawConfig,
+    file: &Path,
+    home: &EnrolmentDirectory,
+) -> Result<()> {
+    let config = given.clone().check()?;
+    check_import(&config)?;
+    imported::check_earlier(file, Some(home), args.names_directory)?;
+    config.import.iter().try_for_each(|file| check_kind(file))?;
+    check_service(home, args.service)?;
+    empty::check_markers(file, home, args.names_directory)?;
+    // A node that still has the certificate of a member can check the others itself.
+    let can_check_members = home.configuration().exists() && !home.note()?.is_private;
+    if !empty::is_missing_or_empty(file) || can_check_members {
+        return Ok(());
+    }
+    let mut chosen = given.clone();
+    choose_ports(&args.single, &mut chosen, home, false);
+    let peer = chosen.member.first().and_then(|member| host_and_port(&member.peer));
+    peer.map_or(Ok(()), |(_, port)| empty::check_former_members(port, home))
+}
+
+/// Writes the node's certificate and configuration, after all checks of the options. Returns whether the node's next
+/// start creates the database.
+fn configure(
+    args: &Args,
+    mut given: RawConfig,
+    file: &Path,
+    home: &EnrolmentDirectory,
+    settings: &[(String, String)],
+) -> Result<bool> {
+    let lock = claim_to_start(home, args.service)?;
+    let is_new = is_new(home);
     let is_first = !home.configuration().exists();
-    if is_new && (is_first || home.read_node()?.join.is_none()) {
-        check_import(&config)?;
-        imported::check_earlier(&file, Some(&home), args.names_directory)?;
-        config.import.iter().try_for_each(|file| check_kind(file))?;
-    }
-    let lock = claim_to_start(&home, args.service)?;
     if !is_new && !is_first {
-        imported::check_unused_copy(&file, &home)?;
+        imported::check_unused_copy(file, home)?;
     }
-    choose_ports(&args.single, &mut given, &home, lock.is_none());
-    let mut raw = if is_first { begin(&home, given)? } else { resume(&home, given, &file)? };
-    if args.advertise.is_some() || !home.note()?.is_private {
-        addresses.apply(&mut raw)?;
+    choose_ports(&args.single, &mut given, home, lock.is_none());
+    let import = given.import.clone();
+    let mut raw = if is_first { given } else { resume(home, given, file)? };
+    if args.advertise.is_some() || !(is_first || home.note()?.is_private) {
+        args.addresses().apply(&mut raw)?;
+    }
+    check_addresses(home, &raw, args.service)?;
+    if is_first {
+        begin(home, &raw)?;
     }
     let imports = is_new && raw.join.is_none();
     home.change_note(|note| {
-        if imports || note.original.is_none() {
-            note.original = Some(
-                ImportedFileStamp::of(&file).unwrap_or_else(|| ImportedFileStamp::missing(&file)),
-            );
+        let missing = ImportedFileStamp::missing(file);
+        match &note.original {
+            // The marker belongs beside the present path, if the directory was moved.
+            Some(original)
+                if !imports && *original == ImportedFileStamp::missing(&original.path) =>
+            {
+                note.original = Some(missing);
+            }
+            Some(_) if !imports => {}
+            _ => note.original = Some(ImportedFileStamp::of(file).unwrap_or(missing)),
         }
         note.pack_bytes = args.gcbytes;
         note.is_private &= args.advertise.is_none();
@@ -186,24 +269,24 @@ fn start(args: &Args, file: &Path) -> Result<()> {
     if let Some((_, url)) = settings.iter().find(|(name, _)| name == ARCHIVE_URL) {
         std::fs::write(home.path().join(TAKES_OVER), url)?;
     }
-    let import = if imports { config.import.clone() } else { raw.import.clone() };
-    write_node(&home, RawConfig { import, ..raw })?;
-    let (file, data) = (file.display(), home.path().display());
-    match (imports, &config.import) {
-        (true, Some(_)) => outln!(
+    let has_file = import.is_some();
+    if imports {
+        raw.import = import;
+        creation_mark::remove(file, home.path());
+    }
+    write_node(home, raw)?;
+    let data = home.path().display();
+    let file = file.display();
+    match (imports, has_file) {
+        (true, true) => outln!(
             "Importing {file} into {data}.\nThe original no longer changes; `packmaster leave` is the way back."
         ),
-        (true, None) => outln!("{file} does not exist, so an empty database is created in {data}."),
+        (true, false) => {
+            outln!("{file} does not exist, so an empty database is created in {data}.")
+        }
         (false, _) => outln!("Serving the data in {data}; {file} no longer changes."),
     }
-    drop(lock);
-    if !args.service {
-        return Err(home.exec("node", &[]).into());
-    }
-    if imports {
-        import_now(&home.read_node()?.check()?)?;
-    }
-    service::start(&home)
+    Ok(imports)
 }
 
 /// Chooses free ports for `ctl` and the status pages, since another server on this host may have the default ones. A
@@ -247,7 +330,7 @@ fn check_kind(file: &Path) -> Result<()> {
     }
 }
 
-fn begin(home: &EnrolmentDirectory, raw: RawConfig) -> Result<RawConfig> {
+fn begin(home: &EnrolmentDirectory, raw: &RawConfig) -> Result<()> {
     let members =
         known_state(&PosixDisk::read_only(home.path()))?.map_or(0, |state| state.members().count());
     ensure!(
@@ -256,8 +339,7 @@ fn begin(home: &EnrolmentDirectory, raw: RawConfig) -> Result<RawConfig> {
         home.path().display()
     );
     issuer::found(home, &raw.cluster, &raw.node)?;
-    home.change_note(|note| note.is_private = true)?;
-    Ok(raw)
+    Ok(home.change_note(|note| note.is_private = true)?)
 }
 
 /// Applies the options to the existing configuration. Once other nodes know the peer address, only `AddressOptions`

@@ -13,6 +13,7 @@ use std::process::{Command, ExitCode, Stdio};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use packmaster_server::enrolment::home::EnrolmentDirectory;
+use packmaster_server::node::datadir::creation_mark;
 use packmaster_server::security::Role;
 use packmaster_server::system::user_name;
 use packmaster_server::{errln, outln};
@@ -148,6 +149,7 @@ pub(super) fn start(home: &EnrolmentDirectory) -> Result<()> {
     }
     restart_if_changed(&plan)?;
     wait::until_ready(unit, true).map_err(|error| after_failure(unit, is_first, &error))?;
+    mark_creation(home);
     // A new member learns the archive's directory from the cluster.
     if SystemdUnitSpec::new(unit.clone(), plan.user)?.text()? != plan.text()? {
         restart_if_changed(&write(home, false)?)?;
@@ -160,6 +162,12 @@ pub(super) fn start(home: &EnrolmentDirectory) -> Result<()> {
         unit.command("status")
     );
     Ok(())
+}
+
+/// Writes the node's marker file, which the sandbox of the service forbids. If that fails, the unit still keeps `serve`
+/// from replacing a missing directory.
+fn mark_creation(home: &EnrolmentDirectory) {
+    let _ = creation_mark::write(home);
 }
 
 /// Refuses a directory with unrelated files, which the service's user would get too, and a copy of a service's
@@ -206,6 +214,7 @@ fn write(home: &EnrolmentDirectory, chooses_user: bool) -> Result<SystemdUnitSpe
     if chooses_user {
         user = place::new_user(&SystemdUnitSpec::new(unit.clone(), user)?)?;
     }
+    mark_creation(home);
     environment::update(&environment::file(&unit))?;
     let plan = SystemdUnitSpec::new(unit, user)?;
     place::hand_over(&home.path().canonicalize()?, user)

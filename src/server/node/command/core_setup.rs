@@ -14,11 +14,13 @@ use packmaster_core::replication::transfer::TransferSettings;
 use packmaster_core::shelf::{INDEX_BYTES_MIN, Shelf, ShelfError};
 use packmaster_core::types::{BootId, NodeId};
 use packmaster_proto::control;
-use slog::Logger;
+use slog::{Logger, info};
 
 use super::NodeError;
 use crate::config::Config;
 use crate::disk::HashBehind;
+use crate::enrolment::home::EnrolmentDirectory;
+use crate::node::datadir::creation_mark;
 use crate::node::datadir::identity::{self, IdentityError, mark_born, new_boot};
 use crate::node::datadir::prepare::{PreparedDataDirectory, lock, prepare_locked};
 use crate::node::datadir::salvage::ChecksumFileBackup;
@@ -77,6 +79,11 @@ pub(in crate::node) fn begin(
         checksums.keep(&*prepared.disk, log);
     }
     mark_born(&*prepared.disk, &config.cluster, config.node, prepared.known)?;
+    if let Some(Err(error)) = EnrolmentDirectory::of_node(config).as_ref().map(creation_mark::write)
+    {
+        info!(log, "if the data directory is lost while no other member runs, `serve` creates an empty database";
+            "why" => %error);
+    }
     join::forget_announced(&*prepared.disk).map_err(IdentityError::from)?;
     Ok(StartedNode { prepared, boot, core, raft_log })
 }

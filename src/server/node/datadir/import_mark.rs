@@ -177,9 +177,10 @@ fn marked_directory(text: &str) -> Option<PathBuf> {
     text.lines().find_map(|line| line.strip_prefix("data: ")).map(PathBuf::from)
 }
 
-/// The data directories that files of this directory were imported into.
+/// The data directories that files of this directory were imported into, or that `serve` has created in their place.
 pub fn directories_marked_in(directory: &Path) -> Vec<PathBuf> {
-    marks_in(directory).filter_map(|marker| marked_directory(&marker.text)).collect()
+    let imports = marks_in(directory).filter_map(|marker| marked_directory(&marker.text));
+    imports.chain(super::creation_mark::directories_marked_in(directory)).collect()
 }
 
 /// The imports of this file into any directory, also through a link, or before the file was renamed.

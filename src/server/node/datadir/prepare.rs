@@ -53,8 +53,9 @@ pub enum PrepareError {
     ImportInUse { path: PathBuf },
     #[error(
         "the data directory {} is missing or empty, although {} was imported into it before. That file lacks all \
-         commits since the import. Mount the disk, or put the directory back. To import the file again on purpose: rm \
-         {mark}", data.display(), path.display()
+         commits since the import. Mount the disk, or put the directory back. If it is lost and the cluster has other \
+         members, follow \"A lost disk\" in guides/trouble.md. To import the file again on purpose: rm {mark}",
+        data.display(), path.display()
     )]
     ImportedBefore { path: PathBuf, data: PathBuf, mark: String },
 }
@@ -293,6 +294,7 @@ mod tests {
             [
                 "disk/posix.rs",
                 "enrolment/redeem.rs",
+                "node/datadir/creation_mark.rs",
                 "node/datadir/import_mark.rs",
                 "node/datadir/prepare.rs",
                 "node/disk_space.rs",

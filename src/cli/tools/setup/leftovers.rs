@@ -1,0 +1,77 @@
+//! What `packmaster leave` lists for cleaning up on other hosts. The list is saved before the first member is removed,
+//! because the cluster forgets removed members, and the command may be interrupted and repeated.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use anyhow::{Context, Result};
+use packmaster_core::admin::shell::{printable, quoted};
+use packmaster_server::enrolment::home::EnrolmentDirectory;
+use serde::{Deserialize, Serialize};
+
+use crate::client::here::RunningNode;
+
+/// The commands that remove the services of other hosts, each with a comment.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Leftovers {
+    /// By the member's name.
+    members: BTreeMap<String, String>,
+    proxies: Vec<String>,
+}
+
+impl Leftovers {
+    /// What an interrupted command has saved; otherwise nothing.
+    pub fn saved(home: &EnrolmentDirectory) -> Leftovers {
+        let json = std::fs::read(path(home)).unwrap_or_default();
+        serde_json::from_slice(&json).unwrap_or_default()
+    }
+
+    pub fn save(&self, home: &EnrolmentDirectory) -> Result<()> {
+        let path = path(home);
+        // The file may be another user's, who has interrupted the command.
+        let _ = std::fs::remove_file(&path);
+        std::fs::write(&path, serde_json::to_vec(self)?)
+            .with_context(|| format!("cannot write {}", path.display()))
+    }
+
+    pub fn forget(home: &EnrolmentDirectory) {
+        let _ = std::fs::remove_file(path(home));
+    }
+
+    /// Adds the present members, and replaces the proxies by the present ones.
+    pub fn update(&mut self, node: &RunningNode) {
+        let status = &node.status;
+        for other in status.nodes.iter().filter(|other| other.name != status.answered_by) {
+            let directory = other.data_dir.as_deref().map(|path| format!(" {}", quoted(path)));
+            if directory.is_none() && self.members.contains_key(&other.name) {
+                continue;
+            }
+            let doubt = ", which did not answer and may not know that it was removed";
+            let line = format!(
+                "packmaster service --remove{}  # on {}: {}{}",
+                directory.unwrap_or_default(),
+                printable(other.addresses.host()),
+                other.name,
+                if other.answering { "" } else { doubt }
+            );
+            self.members.insert(other.name.clone(), line);
+        }
+        self.proxies = Vec::from_iter(status.proxies.connected.iter().map(|proxy| {
+            let name = printable(&proxy.name);
+            format!("packmaster service --remove  # on {name}: a proxy, which still runs")
+        }));
+        // A proxy that is just changing its node has no name in the status.
+        if status.proxies.silent > 0 {
+            self.proxies
+                .push("packmaster service --remove  # on other hosts with a proxy".to_owned());
+        }
+    }
+
+    pub fn into_lines(self) -> Vec<String> {
+        self.members.into_values().chain(self.proxies).collect()
+    }
+}
+
+fn path(home: &EnrolmentDirectory) -> PathBuf {
+    home.tls().join("leaving.json")
+}

@@ -1,0 +1,124 @@
+//! Keeps `serve` from creating an empty database when the data directory of an earlier one is only missing.
+//!
+//! An import leaves a marker beside the imported file (`import_mark`). This is the marker for the nodes that have no
+//! such marker outside their directory: those that began without a file, or with a file inside the data directory. It
+//! is written beside the path of `--file`. If that is not possible, it is written beside the data directory.
+
+use std::ffi::OsStr;
+use std::fs;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use packmaster_core::storage::task::CURRENT;
+use packmaster_core::storage::whole;
+
+use crate::disk::posix::PosixDisk;
+use crate::enrolment::home::EnrolmentDirectory;
+use crate::enrolment::original::ImportedFileStamp;
+use crate::system::with_suffix;
+
+const SUFFIX: &str = ".created-";
+const HASH_DIGITS: usize = 8;
+/// What precedes the path of the data directory, which fills the rest of the marker.
+const HEAD: &str = "packmaster has a database in this directory, and creates no empty one in its place while this \
+    file exists.\ndata: ";
+
+/// A marker file that exists.
+pub struct CreationMarker {
+    pub path: PathBuf,
+    /// The data directory in which the database was created.
+    pub data: PathBuf,
+}
+
+/// No place outside the data directory can take the marker.
+#[derive(Debug, thiserror::Error)]
+#[error("no marker file can be written outside {}", .0.display())]
+pub struct NoPlaceForMarker(PathBuf);
+
+/// The markers that `serve --file FILE --data DATA` must respect: those of `data`, and those of `file` for any data
+/// directory.
+pub fn find(file: &Path, data: &Path) -> Vec<CreationMarker> {
+    let own_paths = places(file, data);
+    let existing = own_paths.iter().filter(|path| path.is_file());
+    let mut found = Vec::from_iter(
+        existing.map(|path| CreationMarker { path: path.clone(), data: data.to_owned() }),
+    );
+    let beside_file = file.parent().and_then(|directory| fs::read_dir(directory).ok());
+    for path in beside_file.into_iter().flatten().flatten().map(|entry| entry.path()) {
+        if is_marker_of(file, &path) && !own_paths.contains(&path) {
+            found.extend(read(path));
+        }
+    }
+    found
+}
+
+/// Writes the marker of a node that needs one, unless it exists. Does nothing before the directory has a database, so
+/// that a first start that fails can be repeated.
+pub fn write(home: &EnrolmentDirectory) -> Result<(), NoPlaceForMarker> {
+    let data = home.path();
+    let Some(original) = home.note().ok().and_then(|note| note.original) else { return Ok(()) };
+    let file = &original.path;
+    let is_needed = original == ImportedFileStamp::missing(file) || is_inside(file, data);
+    if !is_needed || data.join(CURRENT).symlink_metadata().is_err() {
+        return Ok(());
+    }
+    let paths = places(file, data);
+    if paths.iter().any(|path| path.is_file()) {
+        return Ok(());
+    }
+    let text = [HEAD.as_bytes(), data.as_os_str().as_bytes(), b"\n"].concat();
+    for path in paths {
+        let Some((directory, name)) = path.parent().zip(path.file_name()) else { continue };
+        if directory.is_dir()
+            && whole::write(&PosixDisk::new(directory), &name.to_string_lossy(), &text).is_ok()
+        {
+            return Ok(());
+        }
+    }
+    Err(NoPlaceForMarker(data.to_owned()))
+}
+
+/// Removes the markers of a directory whose database has ended, or is replaced by an import. One that cannot be removed
+/// only makes a later `serve` ask.
+pub fn remove(file: &Path, data: &Path) {
+    for path in places(file, data) {
+        let _ = fs::remove_file(path);
+    }
+}
+
+/// The possible paths of the marker, the best one first.
+fn places(file: &Path, data: &Path) -> Vec<PathBuf> {
+    let hash = crc32c::crc32c(data.as_os_str().as_bytes());
+    let suffix = format!("{SUFFIX}{hash:0HASH_DIGITS$x}");
+    let mut paths = vec![with_suffix(data, &suffix)];
+    if !is_inside(file, data) {
+        paths.insert(0, with_suffix(file, &suffix));
+    }
+    paths
+}
+
+fn is_inside(file: &Path, data: &Path) -> bool {
+    let real_directory = file.parent().and_then(|directory| directory.canonicalize().ok());
+    let real_paths = real_directory.zip(data.canonicalize().ok());
+    file.starts_with(data)
+        || real_paths.is_some_and(|(directory, data)| directory.starts_with(data))
+}
+
+fn is_marker_of(file: &Path, path: &Path) -> bool {
+    let prefix = with_suffix(file, SUFFIX);
+    let hash = path.as_os_str().as_bytes().strip_prefix(prefix.as_os_str().as_bytes());
+    hash.is_some_and(|hash| hash.len() == HASH_DIGITS)
+}
+
+fn read(path: PathBuf) -> Option<CreationMarker> {
+    let text = fs::read(&path).ok()?;
+    let data = text.strip_prefix(HEAD.as_bytes())?.strip_suffix(b"\n")?;
+    Some(CreationMarker { data: OsStr::from_bytes(data).into(), path })
+}
+
+/// The data directories that the markers in this directory name.
+pub(super) fn directories_marked_in(directory: &Path) -> impl Iterator<Item = PathBuf> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let markers = entries.filter(|entry| entry.file_name().to_string_lossy().contains(SUFFIX));
+    markers.filter_map(|entry| Some(read(entry.path())?.data))
+}
