@@ -10,6 +10,8 @@ LABEL org.opencontainers.image.title="packmaster" \
       org.opencontainers.image.licenses="MIT AND LGPL-2.1-or-later AND MPL-2.0"
 # The node opens its socket for ctl in RUNTIME_DIRECTORY, where `packmaster ctl` finds it.
 ENV PATH=/usr/bin RUNTIME_DIRECTORY=/run/packmaster
+# The image has no /tmp, and the temporary files of `ctl restore --from` are as large as the database.
+ENV TMPDIR=/var/lib/packmaster
 # A number, so that Kubernetes can see that it is not root.
 USER 2972
 EXPOSE 2972 3972 4972

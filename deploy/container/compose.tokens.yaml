@@ -1,4 +1,5 @@
 # Three nodes on one machine that invite each other; see guides/containers.md. A token is needed only at the first start.
+# No command here creates a database, so a node that has lost its volume cannot begin empty. compose.create.yaml does.
 
 x-node: &node
   image: ${PACKMASTER_IMAGE:-packmaster}
@@ -24,7 +25,8 @@ x-node: &node
 services:
   n1:
     <<: *node
-    command: serve --file /var/lib/packmaster/shop.durus --data /var/lib/packmaster --host 0.0.0.0
+    command: join --data /var/lib/packmaster --host 0.0.0.0 --advertise n1
+    environment: {PACKMASTER_TOKEN: "${TOKEN:-}"}
     ports: ["127.0.0.1:${N1_PORT:-2972}:2972"]
     volumes: ["n1:/var/lib/packmaster"]
   n2:
