@@ -88,7 +88,9 @@ messages!(
     control::Quarantine,
     control::Replacements,
     control::RaftRecord,
+    control::ReleasedFile,
     control::Seen,
+    control::SpaceReport,
     control::TailLost,
     proxy::LinkMessage,
     proxy::Load,
@@ -105,7 +107,7 @@ messages!(
     replication::RegisterReply,
     replication::RepairReply
 );
-enums!(control::OddityKind, control::Reason, control::RebaseMethod);
+enums!(control::OddityKind, control::Reason, control::RebaseMethod, control::RetentionClass);
 fields!(Tip: epoch, seq, offset, chain);
 fields!(Append: epoch, boot, generation, base_hash, prev, transactions, want_reply, commit, acknowledged_seq, number,
     piece);

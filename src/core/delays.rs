@@ -215,6 +215,12 @@ pub const FOLLOW_EVERY_US: u64 = 2000;
 pub const FOLLOW_BATCH_US: u64 = 20_000;
 /// How often the directory is searched for files of older generations.
 pub const OLD_FILES_EVERY_MS: u64 = 5000;
+/// How often a node checks whether its disk space is low.
+pub(crate) const SPACE_EVERY_MS: u64 = 100;
+/// After a pack, the free space may be lower than it will be for this long, while files are being removed.
+pub(crate) const SPACE_SETTLES_MS: u64 = 1000;
+/// While disk space is low, a file that has changed is marked again after this time at the earliest.
+pub(crate) const MARK_AGAIN_MS: u64 = 3000;
 
 // ---- a node that is behind ----
 

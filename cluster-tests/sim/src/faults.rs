@@ -513,6 +513,7 @@ mod tests {
         let mut never: Vec<_> = all.iter().map(|setting| setting.name.as_str()).collect();
         never.retain(|name| drawn.iter().all(|(other, _)| other != name));
         let listed = [
+            "pack.on_low_space",
             "scrub.every",
             "scrub.rate",
             "repair.replaced_disk",

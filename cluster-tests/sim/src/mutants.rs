@@ -63,6 +63,9 @@ impl MutantTestSetup {
             | M::ArchiverNotReplaced
             | M::WayBackRemoved
             | M::UnarchivedRemoved => Options::with_restores(),
+            M::NoPackOnLowSpace | M::OldFileNotReleased | M::UselessPackRepeated => {
+                Options::with_filling_disks()
+            }
             M::OwnClockBelieved => Options::with_wrong_clock(),
             M::StatelessNotChecked | M::ReferencedNotTold => Options::with_computed_values(),
             M::RestoreBuiltOnce => Options::with_wrong_restores(),

@@ -121,6 +121,8 @@ pub struct Options {
     pub last_pack_permille: u64,
     /// At the end, a client of each node and proxy stores a large commit beside fast writers of the same object.
     pub starving: bool,
+    /// Nodes watch their disk space, and garbage fills all disks at the end of the run.
+    pub fills_disks: bool,
     /// At the end, all nodes restart, and heartbeats of the old processes arrive late.
     pub late_beats: bool,
     /// The speeds of links, disks and processors. `None`: all are unlimited, so the size of data costs no time.
@@ -178,6 +180,7 @@ impl Default for Options {
             common_rot: false,
             last_pack_permille: 250,
             starving: false,
+            fills_disks: false,
             late_beats: false,
             physics: None,
             disk_bytes: None,
@@ -312,6 +315,13 @@ impl Options {
         let calm =
             Options { faults: false, faults_ms: 500, last_pack_permille: 0, ..Options::default() };
         Options { starving: true, proxies: 1, physics, ..calm }
+    }
+
+    /// No faults except restarts, while garbage fills all disks.
+    pub fn with_filling_disks() -> Options {
+        let calm =
+            Options { faults: false, faults_ms: 500, last_pack_permille: 0, ..Options::default() };
+        Options { fills_disks: true, ..calm }
     }
 
     /// No faults but the partitions that a load balancer has to notice.

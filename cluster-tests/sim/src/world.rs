@@ -14,6 +14,7 @@ mod cuts;
 mod decisions;
 mod disks;
 mod events;
+mod filling;
 mod host;
 mod inject;
 mod late_beats;
@@ -405,6 +406,7 @@ impl World {
         self.rot_everywhere();
         self.last_late_beats();
         self.last_starving();
+        self.last_filling();
         self.last_hindrance();
         self.last_large();
         self.last_pack();

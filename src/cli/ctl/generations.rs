@@ -9,9 +9,8 @@ use super::CtlOutput;
 use crate::client::{Client, Failure};
 
 pub(super) const HELP: &str = "\
-Settings limit older generations by number, age and space (`packmaster ctl config show`). Generations that a member \
-still
-needs are always kept.
+Settings limit older generations by number, age and space (`packmaster ctl config show`). Generations that a member
+still needs are kept too. A node that is short of disk space removes older generations, and this command lists those.
 Example: packmaster ctl generations";
 
 pub(super) fn run(client: &Client) -> Result<CtlOutput, Failure> {

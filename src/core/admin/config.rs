@@ -3,7 +3,9 @@
 use packmaster_proto::control::ControlState;
 use serde::{Deserialize, Serialize};
 
-use crate::control::settings::{DEFAULT, SettingValueType, TABLE};
+use crate::control::settings::{
+    DEFAULT, PACK_ON_LOW_SPACE, SettingValueType, TABLE, low_space_default,
+};
 
 /// `ctl config show --output json`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -40,6 +42,7 @@ pub fn show(cluster: &str, state: &ControlState, keep_generations: u32) -> Confi
     let setting = |known: &crate::control::settings::SettingDefinition| {
         let default = match known.name {
             "keep.generations" => keep_generations.to_string(),
+            PACK_ON_LOW_SPACE => low_space_default(state.packs_on_low_space_by_default).to_owned(),
             _ => known.default.to_owned(),
         };
         let set = state.settings.get(known.name);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use packmaster_proto::control::{Beat, Member};
+use packmaster_proto::control::{Beat, Member, OldFile, ReleasedFile, RetentionClass};
 use serde::{Deserialize, Serialize};
 
 use super::maintenance::clock_time;
@@ -11,7 +11,7 @@ use super::view::ClusterView;
 use super::{hex, rfc3339};
 use crate::control::{ARCHIVE_URL, Settings};
 use crate::policy::keep::{
-    KeepReason, MemberGeneration, OldGenerationSize, RetentionInputs, why_kept,
+    KeepReason, MemberGeneration, OldGenerationSize, RetentionInputs, release_text, why_kept,
 };
 use crate::types::NodeId;
 
@@ -38,6 +38,24 @@ pub struct NodeGenerations {
     pub answering: bool,
     /// Oldest first. The last one is in use.
     pub generations: Vec<GenerationFile>,
+    /// The last files that the node has removed for lack of disk space since its start, oldest first.
+    #[serde(default)]
+    pub released: Vec<ReleasedGeneration>,
+}
+
+/// A file that a node would have kept, but has removed because its disk was short of space.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ReleasedGeneration {
+    /// The generation.
+    pub number: u64,
+    /// Length of the file.
+    pub bytes: u64,
+    /// When it was removed, in RFC 3339.
+    pub at: Option<String>,
+    /// What it was kept for: `settings` (by number or age), `member`, `archive` or `restore`.
+    pub kept_for: String,
+    /// The same for people.
+    pub why: String,
 }
 
 /// The data file of one generation on a node's disk, and why it is there.
@@ -76,12 +94,31 @@ pub fn generations(view: &ClusterView) -> GenerationListing {
         generations: view
             .beat(NodeId(member.id))
             .map_or(Vec::new(), |beat| held(view, member, beat)),
+        released: view
+            .beat(NodeId(member.id))
+            .map_or(Vec::new(), |beat| beat.report().released_files.iter().map(released).collect()),
     };
     GenerationListing {
         version: 1,
         cluster: view.cluster.clone(),
         nodes: view.data_members().map(node).collect(),
         held_back_by: behind(view),
+    }
+}
+
+fn released(file: &ReleasedFile) -> ReleasedGeneration {
+    let kept_for = match file.class() {
+        RetentionClass::Spare => "settings",
+        RetentionClass::Member => "member",
+        RetentionClass::Archive => "archive",
+        RetentionClass::Restore => "restore",
+    };
+    ReleasedGeneration {
+        number: file.generation,
+        bytes: file.bytes,
+        at: rfc3339(file.wall_us),
+        kept_for: kept_for.to_owned(),
+        why: release_text(file.class()).to_owned(),
     }
 }
 
@@ -137,9 +174,16 @@ fn others(view: &ClusterView, member: &Member) -> Vec<MemberGeneration> {
     view.data_members().filter(|other| other.id != member.id).map(other).chain(archive).collect()
 }
 
+/// The older generations of a node. One that has joined has two files of generation 1: the cluster's, and the empty
+/// one with which it began.
 fn old(beat: &Beat) -> Vec<OldGenerationSize> {
-    let files = beat.report().old_files.iter();
-    files.map(|file| OldGenerationSize { generation: file.generation, bytes: file.bytes }).collect()
+    let generations =
+        beat.report().old_files.chunk_by(|one, next| one.generation == next.generation);
+    let size = |files: &[OldFile]| OldGenerationSize {
+        generation: files[0].generation,
+        bytes: files.iter().map(|file| file.bytes).sum(),
+    };
+    generations.map(size).collect()
 }
 
 fn why(
@@ -214,7 +258,7 @@ pub use self::{
 
 #[cfg(test)]
 mod tests {
-    use packmaster_proto::control::{GenerationRecord, NodeReport, OldFile};
+    use packmaster_proto::control::{GenerationRecord, NodeReport};
     use packmaster_proto::replication::Position;
 
     use super::*;
@@ -253,6 +297,16 @@ mod tests {
         assert_eq!(why, ["about to be removed", "by number (keep.generations)", "current"]);
         assert_eq!((of[1].number, of[1].bytes, of[1].cut_seq), (2, 200, Some(20)));
         assert!(told.held_back_by.is_empty() && held_back(&view()).is_none());
+    }
+
+    #[test]
+    fn the_empty_first_file_of_a_joined_node_is_not_a_second_generation() {
+        let mut view = view();
+        let report = view.heard.get_mut(&NodeId(2)).unwrap().beat.report.as_mut().unwrap();
+        report.old_files.insert(0, OldFile { generation: 1, bytes: 7 });
+        let listing = generations(&view);
+        let files = listing.nodes[1].generations.iter().map(|file| (file.number, file.bytes));
+        assert_eq!(Vec::from_iter(files), [(1, 107), (2, 200), (3, 300)]);
     }
 
     #[test]

@@ -14,6 +14,7 @@ mod load;
 mod nodes;
 mod peers;
 mod proxies;
+pub(super) mod space;
 
 use serde::{Deserialize, Serialize};
 
@@ -58,6 +59,9 @@ pub const KINDS: &[ProblemKind] = &[
     kind("connection_refused", Warning, peers::refused),
     kind("duplicate_node", Warning, peers::duplicates),
     kind("configuration_differs", Warning, peers::configured_differently),
+    kind("no_space_for_pack", Warning, space::no_space_for_pack),
+    kind("disk_too_small", Warning, space::disk_too_small),
+    kind("pack_needed", Warning, space::pack_needed),
     kind("pack_interrupted", Warning, load::pack_interrupted),
     kind("pack_slow", Warning, load::pack_slow),
     kind("disk_slow", Warning, load::slow_disks),
@@ -66,6 +70,7 @@ pub const KINDS: &[ProblemKind] = &[
     kind("commits_slow", Info, load::slow_commits),
     kind("many_conflicts", Info, load::many_conflicts),
     kind("import_doubtful", Info, data::doubtful_import),
+    kind("needed_file_released", Info, space::needed_file_released),
     kind("restore_states_deleted", Info, data::restore_states_deleted),
     kind("clock_jumped", Info, clocks::jumped),
     kind("commits_misdated", Info, clocks::misdated_commits),

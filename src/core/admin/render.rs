@@ -59,6 +59,18 @@ pub fn generations(told: &GenerationListing) -> String {
         }
     }
     let mut out = format!("{table}\n");
+    for node in &told.nodes {
+        for file in &node.released {
+            out.push_str(&format!(
+                "{} was short of disk space at {}, and removed generation {} ({}). It was kept {}.\n",
+                node.name,
+                file.at.as_deref().unwrap_or("?"),
+                file.number,
+                bytes(file.bytes),
+                file.why
+            ));
+        }
+    }
     if !told.held_back_by.is_empty() {
         out.push_str(&format!(
             "{} does not have the current generation yet: until then the other nodes keep what it may need, up to \

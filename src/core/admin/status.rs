@@ -145,7 +145,7 @@ fn node(view: &ClusterView, member: &Member) -> NodeStatus {
             file_bytes: beat.file_bytes,
             free_bytes: beat.free_bytes,
             garbage_bytes: beat.garbage_bytes,
-            pack_needs_bytes: disk_space::for_pack(beat.file_bytes, beat.garbage_bytes),
+            pack_needs_bytes: disk_space::for_pack_of(beat),
         },
         seen_ms_ago: view.heard.get(&id).map(|heard| heard.age_ms),
         version: beat.report().version.clone(),
@@ -402,10 +402,13 @@ fn raft(view: &ClusterView, id: NodeId) -> &'static str {
 
 fn pack_status(view: &ClusterView, pack: &PackState) -> PackStatus {
     // The master normally builds last, so the switch begins when the master is ready.
-    let master = view.mastership().map(|elect| elect.master);
+    let master = view.state.mastership.as_ref().map(|elect| elect.master);
+    let is_switching =
+        view.state.fencing.as_ref().is_some_and(|fence| fence.pack == pack.id && pack.id != 0);
     let master_ready = master.is_some_and(|master| pack.ready.contains(&master));
     let phase = match (&pack.seal, pack.base_hash.is_empty()) {
         (None, _) => "mark",
+        (Some(_), _) if is_switching => "switch",
         (Some(_), true) => "build",
         (Some(_), false) if pack.ready.len() < view.majority() || !master_ready => "build",
         (Some(_), false) => "switch",

@@ -231,6 +231,7 @@ impl State {
             )
         })?;
         self.take_scheduled(fence.scheduled)?;
+        self.packs_on_low_space_by_default |= bootstrap && fence.packs_on_low_space;
         self.epoch = epoch;
         self.fenced_wall_us = at;
         self.record(

@@ -111,6 +111,7 @@ impl State {
             last_node: self.last_node.0,
             members_changed: self.members_changed,
             command_level: self.command_level,
+            packs_on_low_space_by_default: self.packs_on_low_space_by_default,
             replacements: Some(self.replacements.clone()),
             restores: Some(self.restores.clone())
                 .filter(|restores| *restores != Default::default()),
@@ -188,6 +189,7 @@ fn from_message(state: pb::ControlState) -> Result<State, InvalidField> {
         last_node: NodeId(state.last_node),
         members_changed: state.members_changed,
         command_level: state.command_level,
+        packs_on_low_space_by_default: state.packs_on_low_space_by_default,
         replacements: state.replacements.unwrap_or_default(),
         restores: state.restores.unwrap_or_default(),
         archiver: state.archiver.unwrap_or_default(),
@@ -370,6 +372,7 @@ fn put_fencing(fencing: &PendingElection) -> pb::FenceCommand {
         pack: fencing.pack.0,
         // Only needed when the command is applied.
         scheduled: 0,
+        packs_on_low_space: false,
         voters: fencing.voters.iter().map(|id| id.0).collect(),
     }
 }

@@ -13,6 +13,7 @@
 //! | 0 | | |
 //! | 1 | `Fence` with the reason `RECOVER` | 0.1.0 |
 //! | 2 | `RestoreStart`, `RestoreSeal`, `ArchiverNamed`, the settings `archive.*` | 0.3.0 |
+//! | 3 | the setting `pack.on_low_space`, and the first `Fence` of a cluster in which it is on by default | 0.5.0 |
 
 use packmaster_proto::control::command::Kind;
 
@@ -23,9 +24,11 @@ use crate::mutants::{self, Mutant};
 use crate::types::NodeId;
 
 /// The highest level that this program knows.
-pub const COMMAND_LEVEL: u32 = 2;
+pub const COMMAND_LEVEL: u32 = 3;
 /// The level of a fence with the reason `Recover`.
 pub(crate) const RECOVER_LEVEL: u32 = 1;
+/// The level of a fence that turns `pack.on_low_space` on.
+pub(crate) const LOW_SPACE_LEVEL: u32 = 3;
 
 /// What to do about a node whose program is older than its data or its cluster. Messages add this after a full stop.
 pub const INSTALL_NEWER: &str = "Install the version that the other nodes run, and start this node again. On their \
@@ -35,6 +38,7 @@ pub const INSTALL_NEWER: &str = "Install the version that the other nodes run, a
 pub(super) fn level_of(kind: &Kind) -> u32 {
     // Without a wildcard, so that a new command does not compile before it has a level.
     match kind {
+        Kind::Fence(fence) if fence.packs_on_low_space => LOW_SPACE_LEVEL,
         Kind::Fence(fence) if fence.reason() == Reason::Recover => RECOVER_LEVEL,
         Kind::Setting(setting) => definition(&setting.name).map_or(0, |known| known.level),
         Kind::RestoreStart(_) | Kind::RestoreSeal(_) | Kind::ArchiverNamed(_) => 2,

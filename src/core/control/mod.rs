@@ -70,8 +70,8 @@ pub use apply::command;
 pub(crate) use apply::{ApplyOutcome, COMMAND_FORMAT, EPOCH_MAX};
 pub use codec::StateError;
 pub use decision_kind::DecisionKind;
-pub(crate) use levels::RECOVER_LEVEL;
 pub use levels::{COMMAND_LEVEL, INSTALL_NEWER};
+pub(crate) use levels::{LOW_SPACE_LEVEL, RECOVER_LEVEL};
 pub use member_set::check_name;
 pub(crate) use members::name_of_leaver;
 pub use members::{MEMBERS_MAX, PROVISIONAL_ID_MIN};
@@ -80,7 +80,9 @@ pub(crate) use proxies::PROXIES_MAX;
 pub use refusal::{ELECTION_REFUSALS, Refusal};
 pub(crate) use refusal::{NO_MASTER, NO_SUCCESSOR, TOO_FEW_IN_SYNC};
 pub use rescue::{disk_of, is_successor};
-pub use settings::{ARCHIVE, ARCHIVE_RECIPIENT, ARCHIVE_URL, Settings, check as check_setting};
+pub use settings::{
+    ARCHIVE, ARCHIVE_RECIPIENT, ARCHIVE_URL, PACK_ON_LOW_SPACE, Settings, check as check_setting,
+};
 pub(crate) use state::{BuiltBase, LastPackEnd, Pack, PackMarkResult, PendingElection};
 pub use state::{
     ElectionPhase, GenerationRecord, Mastership, Member, MemberConfig, Reason, Role, State,

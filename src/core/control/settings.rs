@@ -25,6 +25,8 @@ const HAND_OVER: &str = "hand_over";
 const REPLACED_DISK: &str = "repair.replaced_disk";
 /// Name of the setting that says which voters must have a commit before its client gets the answer.
 pub const DURABILITY: &str = "durability";
+/// Name of the setting that lets the cluster pack by itself when disk space is low. Its values are `on` and `off`.
+pub const PACK_ON_LOW_SPACE: &str = "pack.on_low_space";
 /// How the names of the archive's settings begin.
 pub const ARCHIVE: &str = "archive.";
 /// Name of the setting that says where the archive is.
@@ -84,7 +86,7 @@ pub struct SettingDefinition {
     /// Unit of the value.
     pub unit: &'static str,
     /// In the form that `check` returns, so sizes are in bytes. `keep.generations` has none: its default is in each
-    /// node's configuration.
+    /// node's configuration. That of `pack.on_low_space` depends on the cluster (`low_space_default`).
     pub default: &'static str,
     pub help: &'static str,
 }
@@ -127,6 +129,9 @@ settings! {
     "pack.min_distance", level 0, SettingValueType::Duration, "time", "1h",
         "shortest time between the end of a pack and the next automatic one"
         => min_distance_ms: u64 = |given| given.number() * 1000;
+    PACK_ON_LOW_SPACE, level 3, SettingValueType::Choice(&["on", "off"]), "", "off",
+        "start a pack automatically, at any time, before a voter lacks the disk space for it; on by default unless a \
+         version before 0.5.0 created the cluster";
     "pack.builders", level 0, SettingValueType::Number { min: 1, max: BUILDERS_MAX }, "slaves", "1",
         "number of slaves that build the new generation at the same time; the master builds last"
         => builders: usize = |given| given.number() as usize;
@@ -183,6 +188,24 @@ impl Settings {
     /// As the cluster has agreed on them.
     pub fn of(state: &State) -> Settings {
         Settings::from_texts(&state.settings)
+    }
+}
+
+/// The default of `pack.on_low_space`, given what the replicated state says. A pack discards history, so a cluster does
+/// not begin to pack by itself because it was upgraded.
+pub(crate) fn low_space_default(is_on_by_default: bool) -> &'static str {
+    if is_on_by_default { "on" } else { "off" }
+}
+
+/// Whether `pack.on_low_space` is on, given the texts of all settings.
+pub(crate) fn packs_on_low_space(texts: &BTreeMap<String, String>, is_on_by_default: bool) -> bool {
+    texts.get(PACK_ON_LOW_SPACE).map_or(is_on_by_default, |value| value == "on")
+}
+
+impl State {
+    /// Whether the setting `pack.on_low_space` is on.
+    pub(crate) fn packs_on_low_space(&self) -> bool {
+        packs_on_low_space(&self.settings, self.packs_on_low_space_by_default)
     }
 }
 

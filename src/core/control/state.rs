@@ -398,6 +398,8 @@ pub struct State {
     pub(super) replacements: packmaster_proto::control::Replacements,
     pub(super) restores: packmaster_proto::control::Restores,
     pub(super) archiver: packmaster_proto::control::Archiver,
+    /// The default of the setting `pack.on_low_space`, which the first fence decides. A rescue keeps it.
+    pub(super) packs_on_low_space_by_default: bool,
     /// The highest level of a command in the log (see `levels`).
     pub(super) command_level: u32,
     /// Raft index of the last command.

@@ -23,7 +23,7 @@ pub use super::promote::may_promote;
 use super::stalls::{self, StallFailoverState};
 pub use super::timing::Timing;
 pub use super::view::ControllerView;
-use crate::control::ElectionPhase;
+use crate::control::{ElectionPhase, LOW_SPACE_LEVEL};
 use crate::delays::{FENCE_AGAIN_MS, PROPOSE_AGAIN_MS, RetryTimer};
 use crate::mutants::{self, Mutant};
 use crate::plausible::EPOCH_AHEAD_MAX;
@@ -159,9 +159,19 @@ impl Controller {
             .state
             .members()
             .all(|member| member.disk_uuid.is_some() && view.is_alive(member.id));
-        if everybody {
-            self.fence_now(view, Reason::Bootstrap, None, "automatic", "first election", out);
+        if !everybody {
+            return;
         }
+        let known = |id| view.beat(id).map(|beat| beat.command_level);
+        let fence = FenceCommand {
+            reason: Reason::Bootstrap.into(),
+            asked_by: "automatic".into(),
+            why: "first election".into(),
+            packs_on_low_space: view.timing.pack_gain_bytes_min.is_some()
+                && view.state.member_below(LOW_SPACE_LEVEL, known).is_none(),
+            ..FenceCommand::default()
+        };
+        self.fence(view, fence, out);
     }
 
     // ---- fenced: collect reports, elect ----

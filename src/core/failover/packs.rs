@@ -9,6 +9,8 @@
 //! A pack is also the way out if no node can repair damage that holds only garbage. Until that pack has ended there are
 //! no backups, and no node catches up. So it waits neither for the allowed pack hours nor for a second copy.
 
+mod low_space;
+
 use std::collections::BTreeMap;
 
 use packmaster_proto::control::command::Kind;
@@ -111,6 +113,9 @@ impl Controller {
         let since = self.packs.damaged.unwrap_or(view.now);
         self.packs.damaged = removes_damage(view).then_some(since);
         let Some(pack) = view.state.pack() else {
+            if self.pack_for_space(view, out) {
+                return;
+            }
             match view.state.pack_again() {
                 Some(again) => self.pack_again(view, &again.asked_by, out),
                 None => self.automatic_pack(view, out),
@@ -393,15 +398,20 @@ impl Controller {
         self.opened.is_some_and(|(_, since)| view.now.since_ms(since) >= view.timing.pack_again_ms)
     }
 
-    /// Whether enough time has passed since the last pack. The pause is longer after a failed pack.
-    fn has_rested(&self, view: &ControllerView<'_>) -> bool {
-        let Some((rested, seen)) = self.packs.rested else { return false };
+    /// The time since the end of the last pack, which is endless before the first one.
+    fn rested_ms(&self, view: &ControllerView<'_>) -> Option<u64> {
+        let (rested, seen) = self.packs.rested?;
         if rested.since_wall_us == 0 {
-            return true;
+            return Some(u64::MAX);
         }
         let before_ms = seen.wall_us.saturating_sub(rested.since_wall_us) / 1000;
-        let rested_ms = before_ms.saturating_add(view.now.since_ms(seen));
-        let failed_ms = if rested.failed { view.timing.pack_failed_ms } else { 0 };
+        Some(before_ms.saturating_add(view.now.since_ms(seen)))
+    }
+
+    /// Whether enough time has passed since the last pack. The pause is longer after a failed pack.
+    fn has_rested(&self, view: &ControllerView<'_>) -> bool {
+        let Some(rested_ms) = self.rested_ms(view) else { return false };
+        let failed_ms = if view.state.rested().failed { view.timing.pack_failed_ms } else { 0 };
         let distance_ms =
             if self.is_urgent(view) { 0 } else { Settings::of(view.state).min_distance_ms };
         rested_ms >= distance_ms.max(failed_ms)
@@ -540,6 +550,18 @@ fn waits(view: &ControllerView<'_>, pack: &Pack, id: NodeId) -> bool {
 
 /// Checks whether a pack can begin now.
 pub fn preflight(view: &ControllerView<'_>) -> Result<(), Refusal> {
+    check_cluster(view)?;
+    check_second_copy(view)?;
+    check_in_sync(view)?;
+    for id in view.state.voters().into_iter().filter(|id| view.is_alive(*id)) {
+        let beat = view.beat(id).expect("alive nodes have said something");
+        disk_space::check(beat).map_err(|why| format!("{} {why}", name(view, id)))?;
+    }
+    Ok(())
+}
+
+/// Checks that a master serves, and that neither another pack nor a pause is in the way.
+fn check_cluster(view: &ControllerView<'_>) -> Result<(), Refusal> {
     let state = view.state;
     if !matches!(state.phase(), ElectionPhase::Elected { opened: true, .. }) {
         return Err(format!("{NO_MASTER}; see `packmaster ctl status`").into());
@@ -560,11 +582,14 @@ pub fn preflight(view: &ControllerView<'_>) -> Result<(), Refusal> {
                 .into(),
         );
     }
+    Ok(())
+}
+
+/// Refuses a pack while the only voter waits for a second one: no other build would reveal a wrong base, and the pack
+/// would delay the second copy.
+fn check_second_copy(view: &ControllerView<'_>) -> Result<(), Refusal> {
+    let state = view.state;
     let voters = state.voters();
-    let in_step =
-        |id: &&NodeId| view.is_alive(**id) && view.beat(**id).is_some_and(|beat| beat.in_step);
-    let healthy = voters.iter().filter(in_step).count();
-    // No other build would reveal a wrong base, and the pack would delay the second copy.
     let is_awaited = |member: &&Member| {
         member.role == Role::Voter && !voters.contains(&member.id) && !state.is_leaving(member.id)
     };
@@ -578,6 +603,15 @@ pub fn preflight(view: &ControllerView<'_>) -> Result<(), Refusal> {
         )
         .into());
     }
+    Ok(())
+}
+
+/// Checks that a majority is in sync, and can pack its files.
+fn check_in_sync(view: &ControllerView<'_>) -> Result<(), Refusal> {
+    let voters = view.state.voters();
+    let in_step =
+        |id: &&NodeId| view.is_alive(**id) && view.beat(**id).is_some_and(|beat| beat.in_step);
+    let healthy = voters.iter().filter(in_step).count();
     if healthy < majority(voters.len()) {
         return Err(format!(
             "{TOO_FEW_IN_SYNC}: only {healthy} of {}; `packmaster ctl status` shows why",
@@ -585,12 +619,7 @@ pub fn preflight(view: &ControllerView<'_>) -> Result<(), Refusal> {
         )
         .into());
     }
-    check_versions(view)?;
-    for &id in voters.iter().filter(|id| view.is_alive(**id)) {
-        let beat = view.beat(id).expect("alive nodes have said something");
-        disk_space::check(beat).map_err(|why| format!("{} {why}", name(view, id)))?;
-    }
-    Ok(())
+    check_versions(view)
 }
 
 #[cfg(test)]

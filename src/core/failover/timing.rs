@@ -38,8 +38,11 @@ pub struct Timing {
     pub straggler_ms: u64,
     /// A pack that an election cancelled starts again when the new master has been open for this long.
     pub pack_again_ms: u64,
-    /// After a failed pack, no automatic pack begins for this long, whatever the settings say.
+    /// After a failed pack, no automatic pack begins for this long, unless disk space is low.
     pub pack_failed_ms: u64,
+    /// When disk space is low, a pack must free at least this many bytes (`policy::low_space`). None: nodes do not
+    /// watch their space, which would change the runs of simulated seeds.
+    pub pack_gain_bytes_min: Option<u64>,
     /// A proxy that no node has heard for this long is forgotten, so that oids can be reused again.
     pub proxy_forgotten_ms: u64,
     /// The state is saved as a snapshot after this many applied Raft entries.
@@ -78,6 +81,7 @@ impl Default for Timing {
             straggler_ms: 10_000,
             pack_again_ms: 1000,
             pack_failed_ms: 600_000,
+            pack_gain_bytes_min: Some(4 << 20),
             proxy_forgotten_ms: 600_000,
             raft_compact_every: 512,
             reports_times: true,

@@ -10,6 +10,9 @@ use packmaster_proto::control::Beat;
 /// mastership, while there is still space for commits in progress.
 pub const FREE_BYTES_MIN: u64 = 16 << 20;
 
+/// The part of `FREE_BYTES_MIN` that even a pack which is the last way to free space must leave.
+const LAST_RESORT_BYTES_MIN: u64 = 4 << 20;
+
 /// Free bytes that a node needs to build a new base beside its present file: the part that is not garbage, plus a
 /// quarter for new transactions (and because the garbage is an estimate), plus the minimum that must always stay free.
 pub fn for_pack(file_bytes: u64, garbage_bytes: u64) -> u64 {
@@ -22,9 +25,27 @@ pub fn for_base(base_bytes: u64) -> u64 {
     for_pack(base_bytes, 0)
 }
 
-/// Free bytes that commits may need until a node has noticed a shortage of space and removed the pre-restore state.
+/// The least free space with which a base can be built. The disk may then be nearly full until the pack has ended.
+pub(crate) fn for_base_at_least(base_bytes: u64) -> u64 {
+    for_base(base_bytes) - (FREE_BYTES_MIN - LAST_RESORT_BYTES_MIN)
+}
+
+/// Free bytes that this node needs before a pack may begin. A node that is low on space gets its pack as long as that
+/// is possible at all, since nothing else would free the space.
+pub(crate) fn for_pack_of(beat: &Beat) -> u64 {
+    let live = beat.file_bytes.saturating_sub(beat.garbage_bytes);
+    let is_due = beat.pack_space.is_some_and(|space| space.is_pack_due);
+    if is_due { for_base_at_least(live) } else { for_base(live) }
+}
+
+/// The node's free space, plus the older files that it would remove for a pack.
+pub(crate) fn room_bytes(beat: &Beat) -> u64 {
+    beat.free_bytes.saturating_add(beat.releasable_bytes)
+}
+
+/// Free bytes that commits may need until a node has noticed a shortage of space and removed older files.
 pub fn for_commits(file_bytes: u64) -> u64 {
-    FREE_BYTES_MIN + (file_bytes / 4).clamp(FREE_BYTES_MIN, 256 << 20)
+    FREE_BYTES_MIN + (file_bytes / 8).clamp(5 << 20, 256 << 20)
 }
 
 /// The share of a file that is garbage.
@@ -46,8 +67,7 @@ pub struct SpaceShortage {
 
 /// Checks that the node has enough space for a pack, or can free it.
 pub fn check(beat: &Beat) -> Result<(), SpaceShortage> {
-    let needed = for_pack(beat.file_bytes, beat.garbage_bytes);
-    enough(beat.free_bytes.saturating_add(beat.releasable_bytes), needed)
+    enough(room_bytes(beat), for_pack_of(beat))
 }
 
 /// Checks that `needed_bytes` are free.

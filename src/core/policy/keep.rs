@@ -10,11 +10,15 @@
 //!
 //! The files with the state before a recent restore stay beside all these (`way_back`).
 //!
+//! When the disk is short of space, kept files are *released* by class, and the oldest of a class first: those that are
+//! kept by number or age, then those that members need, and last those for the archive and from before a restore. A
+//! member can fetch the packed file instead, but nothing replaces the last two.
+//!
 //! The node that removes files uses these rules, and so do `ctl generations` and the status, which show the reasons.
 
 use std::collections::BTreeMap;
 
-use packmaster_proto::control::ArchiveReport;
+use packmaster_proto::control::{ArchiveReport, RetentionClass};
 
 use super::way_back::PreRestoreFiles;
 use crate::control::Settings;
@@ -117,6 +121,38 @@ pub fn why_kept(
     why
 }
 
+/// The class of a file that is kept for the reason `why`. `archive` is None if the cluster has no archive.
+pub fn class_of(
+    generation: u64,
+    why: Option<&KeepReason>,
+    archive: Option<&MemberGeneration>,
+    ways_back: &[PreRestoreFiles],
+) -> RetentionClass {
+    let is_unarchived =
+        archive.is_some_and(|archive| archive.generation.is_none_or(|of| of <= generation));
+    if ways_back.iter().any(|way| way.generations.contains(&generation)) {
+        RetentionClass::Restore
+    } else if !matches!(why, Some(KeepReason::Needed(_))) {
+        RetentionClass::Spare
+    } else if is_unarchived {
+        RetentionClass::Archive
+    } else {
+        RetentionClass::Member
+    }
+}
+
+/// Why a released file had been kept, and what its removal means.
+pub fn release_text(class: RetentionClass) -> &'static str {
+    match class {
+        RetentionClass::Spare => "by number or age",
+        RetentionClass::Member => "for a member, which must now fetch the packed file",
+        RetentionClass::Archive => {
+            "for the archive, which gets a gap unless another node has the file"
+        }
+        RetentionClass::Restore => "to undo a restore",
+    }
+}
+
 impl RetentionInputs<'_> {
     fn count(&self) -> u64 {
         self.settings.keep_generations.unwrap_or(self.keep_generations)
@@ -209,6 +245,19 @@ mod tests {
         assert_eq!(kept(&[], &behind), [None, None, needed(), needed()]);
         let unheard = [("n1", Some(5), true), ("n3", None, false)];
         assert_eq!(kept(&[], &unheard), [needed(), needed(), needed(), needed()]);
+    }
+
+    #[test]
+    fn a_file_belongs_to_the_last_class_that_needs_it() {
+        let needed = KeepReason::Needed(vec!["n3".to_owned()]);
+        let archive = MemberGeneration { generation: Some(3), ..MemberGeneration::archive(None) };
+        let ways_back = [PreRestoreFiles { restore: 5, generations: 4..=4, until_wall_us: 7 }];
+        let class = |generation, why| class_of(generation, Some(why), Some(&archive), &ways_back);
+        let classes =
+            [class(1, &KeepReason::Age), class(2, &needed), class(3, &needed), class(4, &needed)];
+        use RetentionClass::*;
+        assert_eq!(classes, [Spare, Member, Archive, Restore]);
+        assert!(classes.is_sorted(), "the order of release");
     }
 
     /// Regression: a dead member made the others keep every generation, until their disks were full.

@@ -7,6 +7,7 @@ pub mod disk_space;
 pub mod eligible;
 pub mod keep;
 pub mod links;
+pub mod low_space;
 pub mod patience;
 pub mod quorums;
 pub mod way_back;

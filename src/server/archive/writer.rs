@@ -154,6 +154,11 @@ struct ArchivedPiece {
 }
 
 impl Writer {
+    /// Closes the file of the last update, so that its removal frees its space.
+    pub(crate) fn close_file(&mut self) {
+        self.base = None;
+    }
+
     pub fn new(store: Arc<dyn Store>) -> Writer {
         Writer {
             store,

@@ -80,6 +80,10 @@ impl World {
                 silence_adapts_after_ms: Some(1000),
                 stall_ms: Timing::default().stall_ms.filter(|_| self.options.judges_progress),
                 pack_failed_ms: 2000,
+                pack_gain_bytes_min: self
+                    .options
+                    .fills_disks
+                    .then_some(super::filling::GAIN_BYTES_MIN),
                 proxy_forgotten_ms: if self.options.forgets_proxies { 1000 } else { 13_000 },
                 opening_bytes_per_s_min: 300,
                 raft_compact_every: self

@@ -38,6 +38,7 @@ mod branches;
 mod common_rot;
 mod computed;
 mod damaged_everywhere;
+mod filling;
 mod indexes;
 mod limits;
 mod progress;

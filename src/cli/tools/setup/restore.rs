@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use packmaster_core::control::{ARCHIVE, ARCHIVE_URL, Settings, check_setting};
+use packmaster_core::control::{ARCHIVE, ARCHIVE_URL, PACK_ON_LOW_SPACE, Settings, check_setting};
 use packmaster_server::outln;
 
 use crate::tools::archive::{self, FolderUpToPiece, RestorePoint, SecretKeyFileArg};
@@ -79,8 +79,14 @@ impl ServeRestoreArgs {
         let url = self.take_over_archive.then(|| own_url(archive)).transpose()?;
         let restore_point =
             RestorePoint { moment: self.at.moment(), up_to: self.up_to.clone(), with_older: false };
-        let mut settings =
-            take_state("serve", archive, restore_point, &self.identity, file)?.settings;
+        let summary = take_state("serve", archive, restore_point, &self.identity, file)?;
+        let mut settings = summary.settings;
+        // An archive says when this setting was on. It is on by default in the new cluster.
+        let was_off = settings.remove(PACK_ON_LOW_SPACE).is_none_or(|value| value != "on");
+        let stays_off = was_off && summary.cluster.is_some();
+        if stays_off {
+            settings.insert(PACK_ON_LOW_SPACE.to_owned(), "off".to_owned());
+        }
         settings.retain(|name, _| !name.starts_with(ARCHIVE));
         if self.take_over_archive {
             // The archive settings of an earlier state could remove what is kept now, or encrypt to a replaced key.
@@ -111,6 +117,12 @@ impl ServeRestoreArgs {
             settings.len(),
             if self.take_over_archive { "takes over the archive" } else { "has no archive" }
         );
+        if stays_off {
+            outln!(
+                "It does not pack by itself when disk space is low, since the archive does not show that the old \
+                 cluster did. To change that: packmaster ctl config set {PACK_ON_LOW_SPACE} on"
+            );
+        }
         if self.take_over_archive {
             let duration = |us| humantime::format_duration(Duration::from_micros(us));
             let recipients = Some(&*in_use.archive_recipients).filter(|keys| !keys.is_empty());

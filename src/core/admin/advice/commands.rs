@@ -24,7 +24,7 @@ impl fmt::Display for NodeLocation {
 }
 
 impl NodeLocation {
-    pub(super) fn new(view: &ClusterView, member: &Member) -> NodeLocation {
+    pub(in crate::admin) fn new(view: &ClusterView, member: &Member) -> NodeLocation {
         let host = member.peer.rsplit_once(':').map_or("its host", |(host, _)| host);
         let beat = view.beat(NodeId(member.id));
         let process =

@@ -6,8 +6,8 @@ use super::lost::{self, has_successor, is_first_start, others_suffice};
 use super::{Advice, NodeLocation, signs};
 use crate::admin::certificate::expiry_text;
 use crate::admin::model::{CertificateStatus, NodeStatus};
+use crate::admin::problems::space;
 use crate::admin::view::ClusterView;
-use crate::policy::disk_space;
 use crate::types::NodeId;
 
 /// The most urgent advice for this node.
@@ -114,14 +114,7 @@ pub(super) fn for_node(view: &ClusterView, member: &Member, node: &NodeStatus) -
     {
         return Some(certificate_advice(at, certificate));
     }
-    let disk = &node.disk;
-    // Both are 0 if the node has not reported them.
-    let told = (disk.free_bytes, disk.file_bytes) != (0, 0);
-    let releasable = view.beat(NodeId(member.id)).map_or(0, |beat| beat.releasable_bytes);
-    let short =
-        disk_space::enough(disk.free_bytes.saturating_add(releasable), disk.pack_needs_bytes)
-            .err()
-            .filter(|_| told);
+    let short = space::shortage(view, member);
     short.map(|why| Advice::FreeSpaceToPack { at, why: why.to_string() })
 }
 

@@ -53,7 +53,7 @@ impl Core {
             &self.cx,
         );
         self.scrub.scrubbed(&mut self.cx);
-        self.generations.on_flipped();
+        self.generations.on_flipped(&mut self.cx);
         self.clients.on_flipped(from, &mut self.cx);
         self.clients.on_removed(generation, removed, &mut self.cx);
         self.cx.heartbeat_soon();

@@ -1,6 +1,8 @@
 //! What this node knows of the archive and of backups. The shell does the work: it reports with `ArchiveTurn`, and the
 //! answer says whether this node is the archiver.
 
+use std::collections::BTreeMap;
+
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest, ArchiveOrders, BackupNoted};
 use packmaster_proto::control::{ArchiveReport, NodeReport};
@@ -8,7 +10,7 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 
 use crate::admin::done_reply;
-use crate::control::ARCHIVE_URL;
+use crate::control::{ARCHIVE_URL, PACK_ON_LOW_SPACE};
 use crate::delays::ARCHIVE_FAILED_MS;
 use crate::node::state::{Context, time};
 use crate::types::Now;
@@ -101,14 +103,21 @@ pub fn answer(request: &AdminRequest, cx: &mut Context) -> Option<AdminReply> {
         .chain([turn.backup_wall_us, cx.archive.backup_wall_us]);
     cx.archive.backup_wall_us =
         known.filter(|wall_us| *wall_us <= cx.now.wall_us).max().unwrap_or(0);
+    let mut settings: BTreeMap<String, String> =
+        cx.control.settings().map(|(name, value)| (name.into(), value.into())).collect();
+    if cx.control.packs_on_low_space() {
+        // The default differs between clusters, and a cluster that is restored from the archive inherits the value.
+        settings.insert(PACK_ON_LOW_SPACE.into(), "on".into());
+    }
     let orders = ArchiveOrders {
         url: cx.settings.archive_url.clone(),
         url_changed: cx.control.setting_changed(ARCHIVE_URL),
         is_archiver: cx.control.archiver() == Some(cx.setup.id),
-        settings: cx.control.settings().map(|(name, value)| (name.into(), value.into())).collect(),
+        settings,
         known: newest_report(cx).cloned(),
         backup_wall_us: cx.archive.backup_wall_us,
         time: time::cluster_time(cx),
+        generation: cx.file.generation().0,
     };
     Some(AdminReply { data: orders.encode_to_vec().into(), ..done })
 }

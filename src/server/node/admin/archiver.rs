@@ -75,6 +75,8 @@ struct ArchiverAssignment {
     is_doubted: AtomicBool,
     /// An update has changed more than the end of the newest folder, or has seen such a change.
     needs_review: AtomicBool,
+    /// A pack has ended. The nodes keep the older file until the next update, and may need its space.
+    has_new_generation: AtomicBool,
 }
 
 /// Starts the archiver. Its threads end when the core no longer answers.
@@ -107,6 +109,7 @@ fn take_turns(asker: &CoreClient, directory: &Path, log: &Logger) {
     let (mut term, mut reported) = (None::<Arc<ArchiverAssignment>>, None);
     let (mut on_disk, mut stored) = ArchiveReportFile::read(directory);
     let (mut mount, mut believed_time) = (MountCheck::default(), TrustedTimeStore::open(directory));
+    let mut generation = 0;
     while !asker.gateway.is_closed() {
         let present = term.as_ref().map(|term| term.health.report());
         let report = present.clone().filter(|_| present != reported);
@@ -132,6 +135,10 @@ fn take_turns(asker: &CoreClient, directory: &Path, log: &Logger) {
             (orders.known.take(), if orders.url.is_empty() { IDLE_TURN_EVERY } else { TURN_EVERY });
         let time = orders.time.take().unwrap_or_default();
         orders.backup_wall_us = 0;
+        let previous = std::mem::replace(&mut generation, std::mem::take(&mut orders.generation));
+        if let Some(term) = &term {
+            term.has_new_generation.fetch_or(generation != previous, Ordering::Relaxed);
+        }
         believed_time.update(time, Instant::now());
         mount.begin_if_due(&orders.url, known.as_ref());
         if let Some(Err(error)) = known.as_ref().map(|known| on_disk.update(known)) {
@@ -174,6 +181,7 @@ impl ArchiverAssignment {
             is_damaged: AtomicBool::new(false),
             is_doubted: AtomicBool::new(false),
             needs_review: AtomicBool::new(true),
+            has_new_generation: AtomicBool::new(false),
         });
         let worker = term.clone();
         if let Err(error) = spawn("archive", move || worker.upload()) {
@@ -188,6 +196,16 @@ impl ArchiverAssignment {
             sleep(TURN_EVERY.min(due.saturating_duration_since(Instant::now())));
         }
         !self.is_over.load(Ordering::Relaxed)
+    }
+
+    /// Like `rest_until`, but also ends after a pack.
+    fn rest_until_update(&self, due: Instant) -> bool {
+        while self.rest_until(due.min(Instant::now() + TURN_EVERY)) {
+            if self.has_new_generation.swap(false, Ordering::Relaxed) || Instant::now() >= due {
+                return true;
+            }
+        }
+        false
     }
 
     /// The cluster's present time. It is used because this host's own clock may be wrong.
@@ -221,7 +239,7 @@ impl ArchiverAssignment {
     fn upload(self: Arc<ArchiverAssignment>) {
         let every = Duration::from_millis(self.settings.archive_every_ms);
         let (mut uploads, mut due) = (None, Instant::now());
-        while self.rest_until(due) {
+        while self.rest_until_update(due) {
             let began = Instant::now();
             let updated = match &mut uploads {
                 Some(uploads) => Ok(uploads),
@@ -247,8 +265,10 @@ impl ArchiverAssignment {
 /// The state of the thread that uploads.
 struct ArchiveUploader {
     writer: Writer,
-    /// The newest data file as of the last successful update.
-    current: Option<DataFile>,
+    /// The generation and the length of the newest data file as of the last successful update.
+    current: Option<(Generation, u64)>,
+    /// The newest data file as of the last attempt. An older one must not stay open, or its removal would free no space.
+    open_file: Option<DataFile>,
     /// The store for the upkeep thread, until that is started.
     store: Option<Arc<dyn Store>>,
     /// Since when this node has been waiting for a node with an older file to take over.
@@ -272,6 +292,7 @@ impl ArchiveUploader {
         ArchiveUploader {
             writer,
             current: None,
+            open_file: None,
             store: Some(store),
             lacks_since: None,
             confirmed: None,
@@ -284,14 +305,13 @@ impl ArchiveUploader {
         let time = term.time();
         let asked = UpToDateAt { at: Instant::now(), wall_us: time.wall_us };
         // If the cluster has no master, the status says so.
-        let Ok(files) = CommittedDataFiles::list(&term.asker, self.current.as_ref()) else {
+        let Ok(files) = CommittedDataFiles::list(&term.asker, self.open_file.as_ref()) else {
             return Ok(false);
         };
         let newest = &files.all[0];
         self.writer.verifies_all |= term.is_damaged.swap(false, Ordering::Relaxed);
-        let is_unchanged = self.current.as_ref().is_some_and(|current| {
-            (current.generation, current.len) == (newest.generation, newest.len)
-        });
+        self.open_file = Some(newest.clone());
+        let is_unchanged = self.current == Some((newest.generation, newest.len));
         let is_doubted = term.is_doubted.swap(false, Ordering::Relaxed) || self.writer.verifies_all;
         let may_rest = term.is_s3() && is_unchanged && !is_doubted;
         self.confirmed.take_if(|at| !may_rest || at.elapsed() >= IDLE_S3_EVERY);
@@ -300,7 +320,13 @@ impl ArchiveUploader {
             needs_review = is_doubted;
             // Until a majority of the clocks has agreed, the archive does not record the time at which it is current.
             match self.write_all(term, &files, (time.ages_wall_us > 0).then_some(asked)) {
-                Err(error) => return self.on_failure(term, error),
+                Err(error) => {
+                    // The writer may still have an older file open.
+                    if self.current.is_none_or(|(generation, _)| generation != newest.generation) {
+                        self.writer.close_file();
+                    }
+                    return self.on_failure(term, error);
+                }
                 Ok(false) => return Ok(false),
                 Ok(true) => self.confirmed = Some(asked.at),
             }
@@ -319,7 +345,7 @@ impl ArchiveUploader {
         if had_error || self.current.is_none() {
             info!(term.log, "the archive is up to date"; "url" => &term.orders.url, "seq" => seq);
         }
-        self.current = Some(newest.clone());
+        self.current = Some((newest.generation, newest.len));
         if let Some(store) = self.store.take() {
             let term = term.clone();
             spawn("archive upkeep", move || upkeep::run(&term, store))?;
@@ -335,7 +361,7 @@ impl ArchiveUploader {
     ) -> Result<bool> {
         let newest = &files.all[0];
         self.writer.expected = term.health.expected();
-        if self.current.as_ref().is_none_or(|current| current.generation != newest.generation) {
+        if self.current.is_none_or(|(generation, _)| generation != newest.generation) {
             self.finish_older(term, files)?;
         }
         // The archive is read after the files were listed, so a refusal is only certain with a second list.

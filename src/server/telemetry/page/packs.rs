@@ -3,6 +3,7 @@
 use maud::{Markup, html};
 use packmaster_core::admin::model::{DiskStatus, PackStatus};
 use packmaster_core::admin::render::bytes;
+use packmaster_core::control::PACK_ON_LOW_SPACE;
 
 use super::{StatusPageContent, percent, span};
 
@@ -71,15 +72,19 @@ fn next(page: &StatusPageContent) -> Markup {
     let written = setting(page, "pack.bytes").and_then(|value| value.parse().ok());
     let written = written.map(|written| format!("after {} of commits", bytes(written)));
     let causes = Vec::from_iter(share.into_iter().chain(written)).join(" or ");
+    let on_low_space = setting(page, PACK_ON_LOW_SPACE) == Some("on");
     html! {
         @if page.status.pack_again.is_some() {
             "starts by itself, since an election has cancelled the last one."
+        } @else if causes.is_empty() && on_low_space {
+            "when disk space is low. To start one now: " code { "packmaster ctl pack" }
         } @else if causes.is_empty() {
             "none is scheduled. To start one: " code { "packmaster ctl pack" }
         } @else {
             (causes)
             @if let Some(hours) = setting(page, "pack.hours") { ", in the hours " (hours) " UTC" }
             @if let Some(distance) = setting(page, "pack.min_distance") { ", at most every " (distance) }
+            @if on_low_space { ", and when disk space is low" }
             "."
         }
     }

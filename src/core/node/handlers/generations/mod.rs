@@ -2,11 +2,14 @@
 
 pub mod base_fetch;
 pub mod fetch_server;
+mod growth;
 pub mod new_base;
 mod old_files;
 pub mod packing;
 pub mod rebase;
 pub mod rebase_stats;
+mod release;
+mod space;
 pub mod tail_fetch;
 
 use std::cmp::Ordering;
@@ -20,6 +23,7 @@ use crate::node::handlers::generations::old_files::OldFiles;
 use crate::node::handlers::generations::packing::PackRun;
 use crate::node::handlers::generations::rebase::RebaseStage;
 use crate::node::handlers::generations::rebase_stats::RebaseStats;
+use crate::node::handlers::generations::space::SpaceWatch;
 use crate::node::handlers::generations::tail_fetch::TailFetch;
 use crate::node::state::{Context, GenerationJob, JobDone, NextGenerationFile, local_file};
 use crate::pack::JobOutcome;
@@ -128,6 +132,7 @@ pub struct GenerationHandler {
     unopened_old: Option<String>,
     /// The files of older generations on the disk, open or not.
     old_files: OldFiles,
+    space: SpaceWatch,
     /// A generation, and how many bytes of unreachable objects a mark has found in its file.
     dead_bytes: (Generation, u64),
 }
@@ -155,7 +160,8 @@ impl GenerationHandler {
     }
 
     /// Another file has become the current one.
-    pub fn on_flipped(&mut self) {
+    pub fn on_flipped(&mut self, cx: &mut Context) {
+        self.space.on_flipped(cx);
         self.old_files.search_soon();
     }
 
@@ -164,6 +170,7 @@ impl GenerationHandler {
         let job = done.job;
         match purpose {
             GenerationJob::Mark if self.pack.has_job(job) => self.on_mark_job(done, cx),
+            GenerationJob::Mark if self.space.has_job(job) => self.space.on_marked(done, cx),
             GenerationJob::NewBase if self.pack.has_job(job) => {
                 cx.heartbeat_soon();
                 self.advance_pack(|base, cx| base.on_job(done, None, cx), cx);
@@ -205,6 +212,7 @@ impl GenerationHandler {
         beat.pack = self.pack_progress(cx);
         beat.garbage_bytes = self.garbage_bytes(cx);
         beat.releasable_bytes = self.old_files.releasable_bytes();
+        beat.pack_space = self.space.report();
     }
 
     pub fn put_report(&self, report: &mut NodeReport, cx: &Context) {

@@ -20,6 +20,7 @@ use crate::delays::{PROPOSE_AGAIN_MS, RetryTimer};
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::generations::GenerationHandler;
 use crate::node::handlers::generations::new_base::{BaseDefect, BaseStepOutcome, NewBaseStage};
+use crate::node::handlers::generations::release::SpaceNeed;
 use crate::node::state::{
     Context, Event, HandlerResult, MastershipInfo, NextGenerationFile, consensus, jobs, local_file,
     members,
@@ -149,7 +150,7 @@ impl PackRun {
 }
 
 /// The newest transaction that a job may read: it is committed, and durable on this node.
-fn settled(cx: &Context) -> Seq {
+pub(super) fn settled(cx: &Context) -> Seq {
     if mutants::broken(Mutant::UncommittedPacked) {
         cx.file.durable().seq
     } else {
@@ -274,15 +275,39 @@ impl GenerationHandler {
         seal: &PackMarkResult,
         cx: &Context,
     ) -> Result<(), SpaceShortage> {
-        let needed = self.space_to_build(pack, seal, cx);
+        let needed = self.least_space_to_build(pack, seal, cx);
         cx.file.free_bytes().map_or(Ok(()), |free| disk_space::enough(free, needed))
     }
 
-    fn space_to_build(&self, pack: &Pack, seal: &PackMarkResult, cx: &Context) -> u64 {
+    /// The length of the new base, as well as it is known.
+    fn base_bytes(&self, pack: &Pack, seal: &PackMarkResult, cx: &Context) -> u64 {
         match pack.base_len.max(seal.kept_bytes) {
-            0 => disk_space::for_pack(cx.file.tip().offset, self.garbage_bytes(cx)),
-            base => disk_space::for_base(base),
+            0 => cx.file.tip().offset.saturating_sub(self.garbage_bytes(cx)),
+            base => base,
         }
+    }
+
+    /// A pack that has begun is not given up because commits have used some of its space: only its end frees any.
+    fn least_space_to_build(&self, pack: &Pack, seal: &PackMarkResult, cx: &Context) -> u64 {
+        let base_bytes = self.base_bytes(pack, seal, cx);
+        if cx.control.restoring().is_some() {
+            disk_space::for_base(base_bytes)
+        } else {
+            disk_space::for_base_at_least(base_bytes)
+        }
+    }
+
+    /// Releases older files if the build needs their space. Returns whether the build should wait for that space.
+    fn make_space_to_build(
+        &mut self,
+        pack: &Pack,
+        seal: &PackMarkResult,
+        cx: &mut Context,
+    ) -> bool {
+        let wanted = disk_space::for_base(self.base_bytes(pack, seal, cx));
+        let least = self.least_space_to_build(pack, seal, cx);
+        self.old_files.make_space(wanted, SpaceNeed::Build, cx)
+            || self.old_files.make_space(least, SpaceNeed::Build, cx)
     }
 
     /// Handles an agreed base that differs from this node's. Drops this node's base if it was outvoted, or if the node
@@ -386,11 +411,10 @@ impl GenerationHandler {
             BuildState::Waiting => {
                 let has_cut =
                     settled(cx) >= seal.cut_seq || mutants::broken(Mutant::BuiltBeforeCut);
-                let needed = self.space_to_build(pack, seal, cx);
                 self.pack.may_build
                     && has_cut
                     && !local_file::is_damage_open(cx)
-                    && !self.old_files.make_space(needed, true, cx)
+                    && !self.make_space_to_build(pack, seal, cx)
             }
             // The other nodes may have agreed on this base by now.
             BuildState::Making { base: NewBaseStage::Built { .. }, .. } => true,

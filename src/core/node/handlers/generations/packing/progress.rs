@@ -128,6 +128,7 @@ impl GenerationHandler {
             let dead = garbage.saturating_sub(cx.file.shelf().garbage_bytes());
             self.dead_bytes = (cx.file.generation(), dead);
             self.pack.sealed = Some(pack.id);
+            self.space.note_seal(seal, cx);
         }
     }
 
@@ -135,11 +136,16 @@ impl GenerationHandler {
     /// mark of this generation finds unreachable objects, and more may have become unreachable since. So their estimate
     /// is at least the bytes committed since the last pack, times the share of garbage that the last mark found.
     pub fn garbage_bytes(&self, cx: &Context) -> u64 {
+        let likely_of = |bytes: u64| {
+            (u128::from(bytes) * u128::from(cx.control.garbage_permille()) / 1000) as u64
+        };
+        if let Some((garbage, appended)) = self.space.marked_garbage(cx) {
+            return (garbage + likely_of(appended)).min(cx.file.tip().offset);
+        }
         let (generation, dead) = self.dead_bytes;
         let dead = if generation == cx.file.generation() { dead } else { 0 };
-        let likely =
-            u128::from(cx.file.tail_bytes()) * u128::from(cx.control.garbage_permille()) / 1000;
-        (cx.file.shelf().garbage_bytes() + dead.max(likely as u64)).min(cx.file.tip().offset)
+        let likely = likely_of(cx.file.tail_bytes());
+        (cx.file.shelf().garbage_bytes() + dead.max(likely)).min(cx.file.tip().offset)
     }
 }
 
