@@ -44,6 +44,7 @@ mod late_commands;
 mod listeners;
 mod lost_archive;
 mod lost_files;
+mod low_space;
 mod maintenance;
 mod members;
 mod own_archive;
