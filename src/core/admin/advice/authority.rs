@@ -15,6 +15,8 @@ pub(super) fn add_advice(view: &ClusterView, status: &Status, given: &mut Vec<Ad
     let has_key = running_holders(status).next().is_some();
     if authority.changing && has_key {
         let nodes = status.nodes.iter().filter(|node| is_left_behind(status, authority, node));
+        // A node that runs on a new disk has been invited already.
+        let nodes = nodes.filter(|node| !view.other_disks.contains_key(&NodeId(node.id)));
         let left = Vec::from_iter(nodes.filter_map(|node| at(view, node)));
         given.retain(|advice| !matches!(advice, Advice::InviteAgain { .. }));
         let why = "is from the CA that was replaced. If the node is gone for good, remove it instead. If the other \

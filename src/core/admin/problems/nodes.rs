@@ -31,7 +31,12 @@ pub(super) fn of_members(
 pub(super) fn down(facts: &Facts<'_>) -> Vec<Finding> {
     of_members(facts, |node| {
         let is_needed = !node.is(NodeRole::Learner) && !node.is(NodeRole::Leaving);
-        (is_needed && !node.answering).then(|| "does not answer".to_owned())
+        let text = if facts.view.has_other_database_at(NodeId(node.id)) {
+            format!("does not answer: {}", node.state)
+        } else {
+            "does not answer".to_owned()
+        };
+        (is_needed && !node.answering).then_some(text)
     })
 }
 
