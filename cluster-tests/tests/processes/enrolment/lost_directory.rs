@@ -33,6 +33,7 @@ fn a_node_that_began_without_a_file_waits_for_its_directory() {
             "mount its disk",
         );
     }
+    hosts.refuses(0, "packmaster join --data disk/n1", "mount its disk");
     assert_eq!(hosts.type_in(0, "ls -A disk"), "");
     hosts.type_in(0, "rmdir disk; mv unmounted disk");
     let node = start(&mut hosts, 0, line);
@@ -99,6 +100,10 @@ fn without_a_marker_members_hold_back_only_a_node_without_commits() {
         status.node("n1").is_some_and(|node| node.state.starts_with("another database"))
     });
     hosts.advice(1, "A lost disk");
+    hosts.wait_until(1, "the problem", |status| {
+        let mut down = status.problems.iter().filter(|problem| problem.code == "node_down");
+        down.any(|problem| problem.text.contains("another database"))
+    });
     other.stop();
     hosts.wait_until(1, "its end", |status| status.nodes[0].state.starts_with("down"));
     let _other = start(&mut hosts, 0, &line);
@@ -129,6 +134,8 @@ fn replace_first_node(hosts: &mut Hosts) -> Terminal {
     let join = wait_for("an invitation", || hosts.attempt(1, "packmaster invite --name n1"));
     let node = hosts.start(0, &join);
     let replace = hosts.advice(1, "member replace n1");
+    let next = hosts.wait_until(1, "a status", |_| true).next;
+    assert!(!next.iter().any(|line| line.starts_with("packmaster invite")), "{next:?}");
     hosts.type_in(1, &replace);
     hosts.wait_healthy(0, 3);
     node

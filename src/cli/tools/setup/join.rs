@@ -2,7 +2,7 @@
 
 use std::io::ErrorKind;
 use std::net::TcpListener;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, anyhow, ensure};
@@ -17,6 +17,7 @@ use packmaster_server::security::Role as Certified;
 use packmaster_server::{errln, outln, proxy};
 
 use super::addresses::AddressOptions;
+use super::empty::LOST_DISK;
 use super::{
     check_addresses, claim_to_start, exit, imported, missing_directories, refuse_if_left,
     refuse_if_removed, remove_unused, service, word, write_node,
@@ -100,9 +101,7 @@ fn join(args: &Args) -> Result<()> {
     let home = match &token {
         Some(token) => home_for(token, args)?,
         None => {
-            args.data
-                .iter()
-                .try_for_each(|data| refuse_if_left(&EnrolmentDirectory::new(data)?))?;
+            args.data.iter().try_for_each(|data| check_without_token(data))?;
             let runs = |home: &EnrolmentDirectory| {
                 matches!(home.role(), Some(Certified::Node | Certified::Proxy))
             };
@@ -128,6 +127,22 @@ fn join(args: &Args) -> Result<()> {
         _ => start_node(&home, token.as_ref(), args),
     };
     started.inspect_err(|_| remove_unused(&created))
+}
+
+/// Refuses a directory in which nothing can be started without a token.
+fn check_without_token(data: &Path) -> Result<()> {
+    refuse_if_left(&EnrolmentDirectory::new(data)?)?;
+    let is_empty = match std::fs::read_dir(data) {
+        Ok(entries) => entries.flatten().all(|entry| entry.file_name() == "lost+found"),
+        Err(error) => error.kind() == ErrorKind::NotFound,
+    };
+    ensure!(
+        !is_empty,
+        "{} is missing or empty, and a new node needs a token, which `packmaster invite` prints. If a node has been \
+         here, mount its disk, or put the directory back.\n{LOST_DISK}",
+        data.display()
+    );
+    Ok(())
 }
 
 /// Chooses the directory: the given one, or one that this member or proxy already has on this host, or a new one.
