@@ -95,6 +95,14 @@ pub const BEAT_SOON_US: u64 = 1000;
 pub const DISK_STUCK_MS: u64 = 2000;
 /// How often the free space of the disk is read.
 pub const FREE_SPACE_EVERY_MS: u64 = 1000;
+/// How often a node measures how far its data file can grow.
+pub(crate) const SPACE_LIMIT_EVERY_MS: u64 = 100;
+/// A commit for which there is no disk space is refused after this time.
+pub(crate) const NO_SPACE_DELAY_MS: u64 = 200;
+/// Replaces `NO_SPACE_DELAY_MS` if an election can give the commit a master and voters with enough space.
+pub(crate) const SPACE_ELECTION_WAIT_MS: u64 = 5000;
+/// For how long the master reports a refused commit, unless there is space for it sooner.
+pub(crate) const NO_SPACE_REPORTED_MS: u64 = 300_000;
 /// A node's status report is sent this often, with every heartbeat that carries news, and on each new connection.
 pub const REPORT_EVERY_MS: u64 = 250;
 /// Paths and the command line of a process never change and are long: a report carries them this often, and at the

@@ -314,6 +314,8 @@ mutants! {
         "packmaster: a fast clock dated all later commits in the future";
     WayBackRemoved: "the state before a restore is kept, whatever the settings keep.* say",
         "packmaster: a second restore removed it";
+    RefusedBeforeLookup: "a commit is refused for lack of disk space only if it is not in the chain", "design";
+    FullSlaveTakes: "a slave takes no transaction for which it has no disk space", "design";
     UnarchivedRemoved: "older generations are kept until the archive has them", "design";
     NoPackOnLowSpace: "the cluster packs by itself before a voter lacks the disk space for a pack",
         "packmaster: garbage filled all disks while the status said healthy";

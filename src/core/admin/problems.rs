@@ -10,6 +10,7 @@ mod archive;
 mod certificates;
 mod clocks;
 mod data;
+mod full;
 mod load;
 mod nodes;
 mod peers;
@@ -19,6 +20,7 @@ pub(super) mod space;
 use serde::{Deserialize, Serialize};
 
 use self::Severity::{Critical, Info, Warning};
+use self::full::DISK_FULL;
 use super::advice::Advice;
 use super::model::{Status, Verdict};
 use super::shell::printable;
@@ -26,9 +28,11 @@ use super::view::ClusterView;
 
 /// All kinds of problems. Within a severity, the status lists them in this order. A code never changes.
 pub const KINDS: &[ProblemKind] = &[
+    kind("commits_refused", Critical, full::commits_refused),
     kind("unavailable", Critical, nodes::unavailable),
     kind("data_file_removed", Critical, data::file_removed),
     kind("transactions_lost", Critical, data::transactions_lost),
+    kind(DISK_FULL, Warning, full::disk_full),
     kind("node_down", Warning, nodes::down),
     kind("node_quarantined", Warning, nodes::quarantined),
     kind("node_failing", Warning, nodes::failing),

@@ -31,6 +31,10 @@ const BEHIND_BYTES: u64 = 32 << 20;
 pub(super) enum DegradedReason {
     /// A voter is not in sync.
     NotInStep(NodeId),
+    /// A voter or witness is in sync, but its disk is full or nearly full.
+    ShortOfSpace(NodeId),
+    /// Commits of this many bytes are refused for lack of disk space. Smaller ones may still fit.
+    LargeCommitsRefused(u64),
     /// A member that was dropped from the voters is back, and does not count again yet.
     NotCounted(NodeId),
     /// A voter is in sync but far behind.
@@ -56,7 +60,9 @@ pub(super) fn verdict(view: &ClusterView) -> Verdict {
     let counts =
         |id: &NodeId| view.in_step(*id) || (is_local && view.stalled_from_master(*id).is_some());
     let has_majority = view.voters().into_iter().filter(counts).count() >= view.majority();
-    if view.open_master().is_none() || !has_majority || view.is_master_stalled() || commits_wait {
+    let commits_stop =
+        commits_wait || view.is_master_stalled() || view.refused_commit_bytes() == Some(0);
+    if view.open_master().is_none() || !has_majority || commits_stop {
         Verdict::Unavailable
     } else if shortfalls(view).is_empty() {
         Verdict::Healthy
@@ -67,7 +73,7 @@ pub(super) fn verdict(view: &ClusterView) -> Verdict {
 
 /// Everything that is wrong, the most important first.
 pub(super) fn shortfalls(view: &ClusterView) -> Vec<DegradedReason> {
-    let mut found = Vec::new();
+    let mut found = space_shortfalls(view);
     for node in view.voters() {
         match lag_of(view, node) {
             _ if !view.in_step(node) => found.push(DegradedReason::NotInStep(node)),
@@ -124,6 +130,16 @@ pub(super) fn shortfalls(view: &ClusterView) -> Vec<DegradedReason> {
     found
 }
 
+fn space_shortfalls(view: &ClusterView) -> Vec<DegradedReason> {
+    let refused = view.refused_commit_bytes().map(DegradedReason::LargeCommitsRefused);
+    let witnesses = view.raft_voters().into_iter().filter(|id| view.is_witness(*id));
+    let is_short = |id: &NodeId| {
+        view.in_step(*id) && view.beat(*id).is_some_and(|beat| !beat.failing.is_empty())
+    };
+    let short = view.voters().into_iter().chain(witnesses).filter(is_short);
+    refused.into_iter().chain(short.map(DegradedReason::ShortOfSpace)).collect()
+}
+
 /// How many transactions and bytes this node is missing, if it counts as behind.
 fn lag_of(view: &ClusterView, node: NodeId) -> Option<(u64, u64)> {
     let lag = lag(view, node, view.fresh_beat(node)?);
@@ -146,7 +162,9 @@ pub(super) fn survives_failures(view: &ClusterView) -> u32 {
     }
     // Commits would wait for a node that is far behind.
     let in_step = view.in_step_voters();
-    let near = in_step.iter().filter(|&&id| lag_of(view, id).is_none()).count();
+    let full = view.voters_without_space(0);
+    let near =
+        in_step.iter().filter(|&&id| lag_of(view, id).is_none() && !full.contains(&id)).count();
     // The worst case: the nodes that could replace the master fail first.
     let heirs = in_step
         .iter()

@@ -142,6 +142,13 @@ pub(super) fn degraded_reason_text(
             let state = status.node(&name).map_or("unknown", NodeStatus::state_in_words);
             format!("{name} is not in sync ({state})")
         }
+        DegradedReason::ShortOfSpace(node) => {
+            let why = view.beat(*node).map_or("", |beat| beat.failing.as_str());
+            format!("{} is short of space ({why})", view.name(*node))
+        }
+        DegradedReason::LargeCommitsRefused(bytes) => {
+            format!("it refuses {}", refusal_text(view, *bytes))
+        }
         DegradedReason::NotCounted(node) => {
             format!("{} does not count as a voter yet", view.name(*node))
         }
@@ -186,6 +193,21 @@ fn what_is_wrong(view: &ClusterView, status: &Status) -> String {
             || !matches!(shortfall, DegradedReason::Damaged { .. } | DegradedReason::Scrub { .. })
     });
     common.into_iter().chain(others.iter().map(text)).collect::<Vec<String>>().join(" and ")
+}
+
+/// Which commits the master refuses and why, as in "commits, because the disks of n1 and n2 are full".
+pub(super) fn refusal_text(view: &ClusterView, bytes: u64) -> String {
+    let names =
+        Vec::from_iter(view.voters_without_space(bytes).into_iter().map(|id| view.name(id)));
+    let disks = match names.as_slice() {
+        [] => "too many disks are".to_owned(),
+        [name] => format!("the disk of {name} is"),
+        [others @ .., last] => format!("the disks of {} and {last} are", others.join(", ")),
+    };
+    match bytes {
+        0 => format!("commits, because {disks} full"),
+        _ => format!("commits of {}, because {disks} too full for them", render::bytes(bytes)),
+    }
 }
 
 /// At most half of the nodes are free of unrepaired damage, so there may be blocks that no node has intact.
@@ -265,6 +287,15 @@ fn unavailable(view: &ClusterView, status: &Status) -> String {
             "Unavailable: the cluster of {} was abandoned, and `packmaster ctl rescue` has created a new cluster \
              without this node. The node's data is kept.",
             status.answered_by
+        );
+    }
+    if let Some(bytes) = view.refused_commit_bytes()
+        && status.readiness.isolation.is_none()
+    {
+        return format!(
+            "Unavailable: the master refuses {}. Reads continue, and no acknowledged commit is lost. Commits resume \
+             by themselves when there is space.",
+            refusal_text(view, bytes)
         );
     }
     let now = &status.durability_now;

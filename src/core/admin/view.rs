@@ -6,6 +6,7 @@ use packmaster_proto::control::{Beat, ControlState, Elect, Imported, Member};
 
 use crate::control::Role;
 use crate::mutants::{self, Mutant};
+use crate::policy::commit_space;
 use crate::policy::eligible::{AgreedFile, EligibilityFacts};
 use crate::policy::links::MemberConnectivity;
 use crate::policy::{eligible, patience, quorums};
@@ -297,11 +298,14 @@ impl ClusterView {
     /// also have a recent heartbeat, have promised the present epoch, take part, and be neither quarantined, failing
     /// nor stalled. False for all nodes while no master is serving. A process that was suspended reports its old epoch
     /// until it hears of the new one; a node in a later epoch follows another master. A node that has just started, or
-    /// whose disk is missing what it has reported, acknowledges nothing.
+    /// whose disk is missing what it has reported, acknowledges nothing. A node that only lacks disk space is in sync for
+    /// as long as it has all commits.
     pub fn in_step(&self, id: NodeId) -> bool {
         let open = self.open_master();
         self.fresh_beat(id).is_some_and(|beat| {
-            let clean = beat.quarantined.is_none() && beat.failing.is_empty() && beat.takes_part;
+            let clean = beat.quarantined.is_none()
+                && commit_space::works_apart_from_space(beat)
+                && beat.takes_part;
             let present = beat.promised == self.state.epoch;
             clean
                 && present
@@ -309,6 +313,22 @@ impl ClusterView {
                 && open.is_some()
                 && (open == Some(id) || beat.in_step || self.is_witness(id))
         })
+    }
+
+    /// The length from which the master refuses commits for lack of disk space; None if it refuses none.
+    pub(crate) fn refused_commit_bytes(&self) -> Option<u64> {
+        let space = self.fresh_beat(self.open_master()?)?.space?;
+        space.refuses_commits.then_some(space.refused_bytes)
+    }
+
+    /// The voters that have no space for a commit of `bytes`.
+    pub(crate) fn voters_without_space(&self, bytes: u64) -> Vec<NodeId> {
+        let master = self.open_master().and_then(|master| self.beat(master));
+        let end_offset = master.map_or(0, |beat| beat.file_bytes).saturating_add(bytes);
+        let is_short = |id: &NodeId| {
+            self.beat(*id).is_some_and(|beat| !commit_space::can_grow_to(beat, end_offset))
+        };
+        self.voters().into_iter().filter(is_short).collect()
     }
 
     pub(crate) fn in_step_voters(&self) -> Vec<NodeId> {

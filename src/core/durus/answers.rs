@@ -34,6 +34,7 @@ impl Sessions {
             MasterAnswer::Conflict { dead, changed_by, .. } => {
                 self.conflict(id, dead, *changed_by, now, view, out);
             }
+            MasterAnswer::NoSpace => self.no_space(id, now, view, out),
             MasterAnswer::SendTouched => self.send_touched(id, out),
             MasterAnswer::Oids(oids) => self.oids(id, oids, now, view, out),
             MasterAnswer::Reserved(seq) => self.reserved(id, *seq, now, view, out),
@@ -189,7 +190,7 @@ impl Sessions {
     }
 
     /// Answers the client, or removes the session if the client is gone.
-    fn settle(
+    pub(super) fn settle(
         &mut self,
         conn: ConnId,
         commit: CommitInFlight,
@@ -221,7 +222,7 @@ impl Sessions {
         }
     }
 
-    fn take_commit(&mut self, id: u64) -> Option<(ConnId, CommitInFlight)> {
+    pub(super) fn take_commit(&mut self, id: u64) -> Option<(ConnId, CommitInFlight)> {
         let (conn, _) = self.committer(id)?;
         match self.sessions.get_mut(&conn)?.waiting.take() {
             Some(WaitState::Commit(commit)) => Some((conn, commit)),

@@ -135,6 +135,11 @@ impl StarvationTracker {
         (self.present.is_outdated, self.present.has_failed) = (false, false);
     }
 
+    /// The commit was refused for lack of disk space. A reservation would not help the next attempt.
+    pub fn on_no_space(&mut self) {
+        self.streak = FailureStreak::default();
+    }
+
     /// Records that the session asks for, gets, or continues without a reservation. Waiting is not part of the attempt.
     pub fn set_reserved(&mut self, is_reserved: bool, now: Now) {
         (self.present.is_reserved, self.present.began) = (is_reserved, now);

@@ -16,6 +16,9 @@ pub enum CloseReason {
     /// An administrator has drained this node.
     #[error("this node is drained: connect to another node")]
     Drained,
+    /// This slave has had no space for commits that the client's next sync must show.
+    #[error("the disk of this node is full, so it lacks commits: connect to another node")]
+    DiskFull,
     /// The client's proxy was asked to stop.
     #[error("this proxy is stopping")]
     ProxyStops,

@@ -194,6 +194,7 @@ impl Sessions {
             }
             Command::NewOids(0) => {}
             Command::NewOids(count) => self.ask_oids(conn, count.into(), now, out)?,
+            Command::Load(oid) if self.answer_cause(conn, oid, out) => {}
             Command::Load(oid) => self.read(conn, CommandAwaitingSeq::Load(oid), now, view, out)?,
             Command::Bulk(oids) => {
                 self.read(conn, CommandAwaitingSeq::Bulk(oids), now, view, out)?
@@ -489,6 +490,7 @@ impl Sessions {
             session.note_references(*oid, record);
             session.touch(*oid);
         }
+        session.found_no_space = false;
         session.pool.tried(&records);
         session.attempts.on_data(bytes >= self.large_commit_bytes);
         // The master ends the reservation when it gets the commit.

@@ -284,7 +284,8 @@ impl CommitChecker {
         Ok(verdict)
     }
 
-    fn remember_conflict(&mut self, id: CommitId) {
+    /// Makes all later requests for this commit conflict.
+    pub fn remember_conflict(&mut self, id: CommitId) {
         if self.conflicts.insert(id) {
             self.conflicts_in_order.push_back(id);
         }

@@ -35,6 +35,7 @@ mod invalidating;
 mod invalidations;
 mod limits;
 mod loads;
+mod no_space;
 mod node;
 mod oids;
 pub(crate) mod read_ahead;

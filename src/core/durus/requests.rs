@@ -16,8 +16,8 @@ pub enum RequestToMaster {
     Sync,
     /// A `Sync` that also confirms the master's epoch, so the master need not ask this node for a confirmation.
     ConfirmedSync,
-    /// Asks to store a commit. Answer: `Committed`, `Conflict`, `SendTouched` or `Refused`. After `SendTouched`, the
-    /// same commit is sent again with `touched`.
+    /// Asks to store a commit. Answer: `Committed`, `Conflict`, `NoSpace`, `SendTouched` or `Refused`. After
+    /// `SendTouched`, the same commit is sent again with `touched`.
     Commit(Arc<ForwardedCommit>),
     /// Asks for the outcome of a large commit without sending its records again. Answer: as for `Commit`, or
     /// `SendRecords`. `copy` says how often the whole commit was sent before.
@@ -78,6 +78,8 @@ pub enum MasterAnswer {
         dead: Vec<Oid>,
         changed_by: Seq,
     },
+    /// The commit is not stored and never will be, because too few voters have disk space for it.
+    NoSpace,
     /// Other commits follow the base: send the commit again with all that its client may have read.
     SendTouched,
     /// The master does not have the commit: send it with its records. `copy` is repeated from the request.

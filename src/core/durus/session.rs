@@ -179,6 +179,8 @@ pub(super) struct Session {
     /// In its last commit, the client sent its data within `PROMPT_MS` after the answer to `C`.
     pub prompt: bool,
     pub attempts: StarvationTracker,
+    /// The last commit was refused for lack of disk space.
+    pub found_no_space: bool,
     /// The first sync is done.
     pub fresh: bool,
     /// The next sync asks the master, even if local reads are allowed.
@@ -251,6 +253,7 @@ impl Session {
             reservation: None,
             prompt: false,
             attempts: StarvationTracker::default(),
+            found_no_space: false,
             fresh: false,
             needs_strict_sync: true,
             hints: SessionConflictHints::default(),

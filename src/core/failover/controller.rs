@@ -473,9 +473,11 @@ impl Controller {
             return false;
         };
         let why = format!("{} reports: {}", name(view, master), beat.failing);
-        let Some(target) = view.best_in_step(master, |_| true) else {
-            return false;
+        let target = match beat.space.map_or(0, |space| space.wanted_bytes) {
+            0 => view.best_in_step(master, |_| true),
+            bytes => view.best_with_space(master, beat.file_bytes.saturating_add(bytes)),
         };
+        let Some(target) = target else { return false };
         self.outage = Some(view.now);
         self.fence_now(view, Reason::MasterFailing, Some(target), "automatic", &why, out);
         true

@@ -5,6 +5,7 @@ use packmaster_proto::control::Beat;
 use super::health::{PeerHealthTable, PeerLiveness};
 use super::timing::Timing;
 use crate::control::State;
+use crate::policy::commit_space;
 use crate::policy::eligible::{CandidateRank, is_meant_to_lead, is_ready};
 use crate::policy::links::MemberConnectivity;
 use crate::types::{NodeId, Now};
@@ -73,13 +74,26 @@ impl ControllerView<'_> {
         master: NodeId,
         fit: impl Fn(NodeId) -> bool,
     ) -> Option<NodeId> {
+        self.best_follower(master, |id, beat| is_ready(beat) && fit(id))
+    }
+
+    /// Like `best_in_step`, among the voters whose files can grow to `end_offset`. If there is no better one, a voter
+    /// with a nearly full disk is accepted.
+    pub(super) fn best_with_space(&self, master: NodeId, end_offset: u64) -> Option<NodeId> {
+        let has_space = |beat: &Beat| commit_space::can_grow_to(beat, end_offset);
+        let works = |beat: &Beat| commit_space::works_apart_from_space(beat) && !beat.leaving;
+        self.best_follower(master, |_, beat| is_ready(beat) && has_space(beat))
+            .or_else(|| self.best_follower(master, |_, beat| works(beat) && has_space(beat)))
+    }
+
+    fn best_follower(&self, master: NodeId, fit: impl Fn(NodeId, &Beat) -> bool) -> Option<NodeId> {
         let can_take_over = |id: &NodeId| {
             let may = is_meant_to_lead(self.state, *id);
             let fine = self.beat(*id).is_some_and(|beat| {
                 let sound = beat.rot.as_ref().is_none_or(|rot| rot.bad.is_empty());
-                beat.in_step && sound && is_ready(beat)
+                beat.in_step && sound && fit(*id, beat)
             });
-            *id != master && may && fine && self.is_alive(*id) && !self.is_cut_off(*id) && fit(*id)
+            *id != master && may && fine && self.is_alive(*id) && !self.is_cut_off(*id)
         };
         // Positions do not count, since the node has everything before it takes over.
         let candidate = |node: NodeId| {

@@ -274,6 +274,8 @@ impl Core {
         });
         self.proxies.poll(self.clients.is_serving(), self.clients.is_counting(), &mut self.cx);
         self.role.poll_transfer(&mut self.cx);
+        local_file::measure_space(0, &mut self.cx);
+        self.role.poll_awaited_space(&mut self.cx);
         self.file_checker.poll_file_check(&mut self.cx);
         self.poll_heartbeats();
         stop::poll_stop(&mut self.cx);
@@ -379,6 +381,7 @@ impl Core {
         let done = match result {
             Ok(done) => done,
             Err(_) if mutants::broken(Mutant::FailedSyncIgnored) => DiskTaskResult::Nothing,
+            Err(error) if purpose.is_append() => return stop::on_append_failed(&error, cx),
             Err(error) => return stop::on_disk_failed(&error, cx),
         };
         match purpose {

@@ -63,7 +63,7 @@ use crate::shelf::{self, IncrementalSha1, Shelf, ShelfError};
 use crate::storage::promise::PromiseError;
 use crate::storage::synced::{self, SyncedPosition};
 use crate::storage::task::CURRENT;
-use crate::storage::{Disk, DiskError, again, disk_space, set_aside};
+use crate::storage::{Disk, DiskError, again, disk_space, reserve, set_aside};
 use crate::types::{Epoch, NodeId, Now, Seq, Tip};
 use crate::work::StepCostCounters;
 
@@ -253,15 +253,19 @@ fn assemble(
         None if is_verified => scrub::ScrubScheduler::verified_at(now),
         None => scrub::ScrubScheduler::waiting(),
     };
+    let mut file = LocalFile::new(shelf, checker, is_verified.then_some(now.wall_us));
+    if setup.disk.exists(reserve::NAME)? {
+        file.use_reserve();
+    }
     Ok(Core {
         work: StepCostCounters::default(),
         role: Role::None,
-        clients: DurusClientHandler::new(&setup, &shelf),
+        clients: DurusClientHandler::new(&setup, file.shelf()),
         generations: GenerationHandler::default(),
         repair: repair::BlockRepair::default(),
         reconstruction: reconstruct::FileReconstructor::new(set_aside::read(&*setup.disk)?),
         scrub,
-        indexer: indexer::Indexer::new(&shelf),
+        indexer: indexer::Indexer::new(file.shelf()),
         file_checker: file_check::FilePresenceChecker::begin_at(now),
         has_more_work: false,
         leader: ControllerRunner::default(),
@@ -277,7 +281,7 @@ fn assemble(
             raft: Consensus::new(raft, now),
             voter,
             peers,
-            file: LocalFile::new(shelf, checker, is_verified.then_some(now.wall_us)),
+            file,
             acknowledged: Default::default(),
             losses,
             damage: Default::default(),

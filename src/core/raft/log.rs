@@ -7,7 +7,8 @@
 //!
 //! Disk errors are final. It is unknown how much of a failed write is on the disk, so nothing is retried: every later
 //! append fails, and the node must restart and read its log again. What it reads then may be in the page cache only
-//! (`storage::again`), so both copies are written again before they are used.
+//! (`storage::again`), so both copies are written again before they are used. The one exception is a write that finds
+//! no space: the same bytes are written again, with space from the reserve (`storage::reserve`).
 
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use prost::Message;
 use super::format::{self, MergedLogRecords, UnreadableRecord};
 use super::image::LogImage;
 use crate::mutants::{self, Mutant};
-use crate::storage::{Disk, DiskError, DiskFile, again, disk_space, whole};
+use crate::storage::{Disk, DiskError, DiskFile, again, disk_space, reserve, whole};
 
 /// Greater generations and seqs are refused, whatever their checksums say.
 const NUMBER_MAX: u64 = 1 << 62;
@@ -248,7 +249,7 @@ impl RaftLog {
             format::encode_record(self.generation, self.last_seq + 1, &record.encode_to_vec());
         // This order distinguishes a torn write from corruption (see `format`).
         for file in &self.files {
-            file.write_at(self.end, &bytes)?;
+            reserve::spend(&*self.disk, || file.write_at(self.end, &bytes))?;
             if !mutants::broken(Mutant::RaftUnsynced) {
                 file.sync()?;
             }
@@ -278,8 +279,8 @@ impl RaftLog {
         // Each attempt writes the same bytes and replaces what is left of earlier ones.
         let files = whole::while_removed(|| {
             for name in TEMPORARY {
-                let file = disk.create(name)?;
-                file.write_at(0, &bytes)?;
+                let file = reserve::spend(&*disk, || disk.create(name))?;
+                reserve::spend(&*disk, || file.write_at(0, &bytes))?;
                 file.sync()?;
             }
             for (temporary, name) in TEMPORARY.iter().zip(NAMES) {

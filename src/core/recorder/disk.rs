@@ -79,6 +79,7 @@ impl DiskFile for RecordedHandle<dyn DiskFile> {
         is_checked() -> bool;
         mend(offset: u64, bytes: &[u8]) -> Result<(), DiskError>;
         write_at(offset: u64, data: &[u8]) -> Result<(), DiskError>;
+        allocate(offset: u64, len: u64) -> Result<(), DiskError>;
         truncate(len: u64) -> Result<(), DiskError>;
         sync() -> Result<(), DiskError>;
     }

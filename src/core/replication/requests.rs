@@ -180,7 +180,17 @@ pub(crate) fn put_reply(reply: ReplyEnvelope) -> pb::ClientReply {
         MasterAnswer::Synced(seq) => PbAnswer::SyncedSeq(seq.0),
         MasterAnswer::Committed(seq) => PbAnswer::CommittedSeq(seq.0),
         MasterAnswer::Conflict { why, dead, changed_by } => {
-            PbAnswer::Conflict(pb::Conflict { why, dead: numbers(dead), changed_by: changed_by.0 })
+            let dead = numbers(dead);
+            PbAnswer::Conflict(pb::Conflict {
+                why,
+                dead,
+                changed_by: changed_by.0,
+                no_space: false,
+            })
+        }
+        MasterAnswer::NoSpace => {
+            let why = "too few voters have disk space".to_owned();
+            PbAnswer::Conflict(pb::Conflict { why, no_space: true, ..pb::Conflict::default() })
         }
         MasterAnswer::SendTouched => PbAnswer::SendTouched(true),
         MasterAnswer::SendRecords { .. } => PbAnswer::SendRecords(true),
@@ -199,7 +209,8 @@ pub fn reply(reply: pb::ClientReply) -> Result<ReplyEnvelope, WireError> {
     let answer = match reply.answer.ok_or(WireError::Missing("the content of a reply"))? {
         PbAnswer::SyncedSeq(seq) => MasterAnswer::Synced(Seq(seq)),
         PbAnswer::CommittedSeq(seq) => MasterAnswer::Committed(Seq(seq)),
-        PbAnswer::Conflict(pb::Conflict { why, dead, changed_by }) => {
+        PbAnswer::Conflict(pb::Conflict { no_space: true, .. }) => MasterAnswer::NoSpace,
+        PbAnswer::Conflict(pb::Conflict { why, dead, changed_by, .. }) => {
             MasterAnswer::Conflict { why, dead: oids(dead), changed_by: Seq(changed_by) }
         }
         PbAnswer::SendTouched(_) => MasterAnswer::SendTouched,
@@ -263,6 +274,7 @@ mod tests {
             MasterAnswer::Synced(Seq(1)),
             MasterAnswer::Committed(Seq(2)),
             MasterAnswer::Conflict { why: "both".into(), dead: vec![Oid(3)], changed_by: Seq(4) },
+            MasterAnswer::NoSpace,
             MasterAnswer::SendTouched,
             MasterAnswer::SendRecords { copy: 2 },
             MasterAnswer::Oids(vec![Oid(5), Oid(6)]),

@@ -9,7 +9,7 @@
 //! bytes that they then write. In the data file, each block was vouched for when its chain was verified. If a second
 //! read returns other bytes, the write ends with an error (`checked`).
 
-use super::{Disk, DiskError, DiskFile};
+use super::{Disk, DiskError, DiskFile, reserve};
 use crate::milestones::{self, WholeFilePassKind};
 use crate::mutants::{self, Mutant};
 
@@ -46,7 +46,7 @@ pub fn write_whole(file: &dyn DiskFile, bytes: &[u8]) -> Result<(), DiskError> {
 /// Sets the link to the current file again. This also makes the other names in the data directory durable.
 pub fn link_again(disk: &dyn Disk, name: &str) -> Result<(), DiskError> {
     if let Some(target) = disk.read_link(name)? {
-        disk.set_link(name, &target)?;
+        reserve::spend(disk, || disk.set_link(name, &target))?;
     }
     disk.sync_dir()
 }

@@ -1,10 +1,10 @@
 //! Records how much space a node needs after it has stopped because the disk was full.
 //!
-//! A failed write ends the process, also if the disk is full. After an immediate restart, the same write would fail
-//! again. So the file `room` says how many bytes must be free before the next start. It is created at the first start,
-//! while there is space, and overwritten in place. It holds this number (8 bytes) and its CRC32C (4 bytes), both
-//! big-endian; 0 means that nothing is needed. The file is only a hint: if it is lost or damaged, the node starts, and
-//! may stop again.
+//! A write that finds no space even with the reserve (`reserve`) ends the process. After an immediate restart, the same
+//! write would fail again. So the file `room` says how many bytes must be free before the next start. It is created at
+//! the first start, while there is space, and overwritten in place. It holds this number (8 bytes) and its CRC32C (4
+//! bytes), both big-endian; 0 means that nothing is needed. The file is only a hint: if it is lost or damaged, the node
+//! starts, and may stop again.
 
 use super::{Disk, DiskError, whole};
 

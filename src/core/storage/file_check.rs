@@ -13,6 +13,7 @@
 //! * The link to the data file is set again.
 //! * The promise, the marker files, the `synced` record and the identity are small and known to the process. They are
 //!   written again.
+//! * The reserve is created again, and takes back the space that it has given up.
 //!
 //! A data file that is in the place of one of these is moved aside. The file is copied and not linked to a new name
 //! (`linkat`), because Linux does not permit that for a file without any name. And a process that has renamed the file
@@ -28,7 +29,7 @@ use serde::{Deserialize, Serialize};
 
 use super::loss::{self, LossBound};
 use super::task::{CURRENT, RECOVERING};
-use super::{Disk, DiskError, DiskFile, promise, synced, whole};
+use super::{Disk, DiskError, DiskFile, promise, reserve, synced, whole};
 use crate::types::{Epoch, Generation};
 
 /// Bytes copied at a time.
@@ -51,7 +52,7 @@ pub struct ExpectedFiles {
     pub promised: Option<Epoch>,
     /// What this disk has lost and not recovered yet.
     pub loss: Option<LossBound>,
-    /// The names of the marker files, which are empty.
+    /// The names of the marker files, which are empty, and of the reserve.
     pub marks: Vec<&'static str>,
     /// Small files that never change, with their contents.
     pub kept: Arc<[ConstantFile]>,
@@ -101,6 +102,9 @@ pub fn look(disk: &dyn Disk, expected: &ExpectedFiles) -> FileCheckFindings {
     }
     for mark in &expected.marks {
         looked.note(mark, unless_there(disk, mark, || whole::write(disk, mark, &[])));
+    }
+    if expected.marks.contains(&reserve::NAME) {
+        looked.note(reserve::NAME, reserve::refill(disk).map(|()| false));
     }
     if let Some((generation, offset)) = expected.synced.filter(|_| looked.nameless.is_none()) {
         let note = || synced::write(disk, generation, offset).and_then(|()| disk.sync_dir());

@@ -32,6 +32,7 @@ pub mod mem;
 #[cfg(test)]
 pub(crate) mod mirror;
 pub mod promise;
+pub mod reserve;
 pub mod set_aside;
 pub mod synced;
 pub mod table_file;
@@ -218,6 +219,10 @@ pub trait DiskFile: Send + Sync {
     }
     /// Writes all of `data` at `offset`. Not durable before `sync`.
     fn write_at(&self, offset: u64, data: &[u8]) -> Result<(), DiskError>;
+    /// Takes disk space for `len` bytes at `offset`, in a file whose content does not matter. The file grows if needed.
+    fn allocate(&self, offset: u64, len: u64) -> Result<(), DiskError> {
+        self.write_at(offset, &vec![0; len as usize])
+    }
     /// Shortens the file, or extends it with zeros. Not durable before `sync`.
     fn truncate(&self, len: u64) -> Result<(), DiskError>;
     /// Calls fdatasync. After an error, nothing is known about unsynced bytes, so the call must not be repeated.

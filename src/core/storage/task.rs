@@ -2,7 +2,8 @@
 //!
 //! The core emits these tasks, and the shell or the simulator executes them on one thread in order, with a
 //! `DiskTaskExecutor`. Because of the order, a promise is durable only after everything that was appended before it. A
-//! failed task is never repeated: the contents of the disk are unknown until the file is read again.
+//! failed task is never repeated: the contents of the disk are unknown until the file is read again. Only a write that
+//! finds no space is repeated within its task, with space from the reserve (`reserve`).
 
 use std::iter::Peekable;
 use std::sync::Arc;
@@ -12,12 +13,15 @@ use serde::{Deserialize, Serialize};
 
 use super::block_repair::{self, BlockPatch, RepairOutcome};
 use super::loss::{self, LossBound};
-use super::{Disk, DiskError, DiskFile, disk_space, file_check, promise, synced, whole};
+use super::{Disk, DiskError, DiskFile, disk_space, file_check, promise, reserve, synced, whole};
 use crate::mutants::{self, Mutant};
 use crate::types::{Epoch, Generation};
 
 /// Consecutive appends are joined up to this many bytes.
 const WRITE_BYTES_MAX: usize = 1 << 20;
+/// An append of at most this many bytes, such as an epoch start, may use up the reserve. A longer one must leave half
+/// of the part for elections.
+pub(crate) const SHORT_APPEND_BYTES: usize = 256;
 
 /// The first generation's file.
 pub const FIRST: &str = "g00000001.durus";
@@ -170,9 +174,7 @@ impl DiskTaskExecutor {
             }
             if let DiskTask::Append { file, offset, bytes } = task {
                 let (numbers, bytes) = join((number, bytes), &file, offset, &mut tasks);
-                let done = file.write_at(offset, &bytes);
-                let done =
-                    done.map_err(|error| disk_space::missed(disk, error, bytes.len() as u64));
+                let done = append(disk, &*file, offset, &bytes);
                 if let Err(error) = &done {
                     *broken = Some(error.to_string());
                     sync_written(&mut written, &mut results, broken);
@@ -202,6 +204,30 @@ impl DiskTaskExecutor {
         sync_written(&mut written, &mut results, broken);
         results
     }
+}
+
+/// Writes the bytes of an append. If they do not fit into a directory with a reserve, the written part is removed
+/// again, and the error is not `NoSpace`: the next process need not wait, since it sees that the disk is full.
+fn append(
+    disk: &dyn Disk,
+    file: &dyn DiskFile,
+    offset: u64,
+    bytes: &[u8],
+) -> Result<(), DiskError> {
+    let kept_bytes =
+        if bytes.len() <= SHORT_APPEND_BYTES { 0 } else { reserve::ELECTION_BYTES / 2 };
+    let Err(error) = reserve::spend_down_to(disk, kept_bytes, || file.write_at(offset, bytes))
+    else {
+        return Ok(());
+    };
+    // The free space does not show that a quota is used up.
+    let is_visible = error.is_no_space()
+        && reserve::bytes(disk) > 0
+        && disk.free_bytes().is_ok_and(|free_bytes| free_bytes < bytes.len() as u64);
+    if is_visible && file.truncate(offset).is_ok() {
+        return Err(error);
+    }
+    Err(disk_space::missed(disk, error, bytes.len() as u64))
 }
 
 /// Joins consecutive appends to one file, so that they are written at once. Returns their numbers and all bytes.
@@ -278,7 +304,8 @@ fn perform_one(disk: &dyn Disk, task: DiskTask) -> Result<DiskTaskResult, DiskEr
         DiskTask::NoteLoss(loss) => whole::while_removed(|| loss::write(disk, loss))?,
         DiskTask::CutBack { file, offset, keep_as, header } => {
             let cut_bytes = file.len()?.saturating_sub(offset);
-            whole::while_removed(|| cut_back(disk, &*file, offset, &keep_as, &header))
+            let cut = || cut_back(disk, &*file, offset, &keep_as, &header);
+            reserve::spend(disk, || whole::while_removed(cut))
                 .map_err(|error| disk_space::missed(disk, error, cut_bytes))?;
         }
         DiskTask::Mend(work) => {
@@ -293,16 +320,19 @@ fn perform_one(disk: &dyn Disk, task: DiskTask) -> Result<DiskTaskResult, DiskEr
                 disk.sync_dir()?;
             }
             whole::while_removed(|| {
-                disk.set_link(CURRENT, &target)?;
+                reserve::spend(disk, || disk.set_link(CURRENT, &target))?;
                 if mutants::broken(Mutant::FlipNotDurable) { Ok(()) } else { disk.sync_dir() }
             })?;
         }
         DiskTask::Create { name } => {
-            let create = || disk.create(&name).and_then(|file| disk.sync_dir().map(|()| file));
+            let create = || {
+                let file = reserve::spend(disk, || disk.create(&name))?;
+                disk.sync_dir().map(|()| file)
+            };
             return whole::while_removed(create).map(DiskTaskResult::Created);
         }
         DiskTask::Rename { from, to } => {
-            disk.rename(&from, &to)?;
+            reserve::spend(disk, || disk.rename(&from, &to))?;
             disk.sync_dir()?;
         }
         DiskTask::Remove { names } => {

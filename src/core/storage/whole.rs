@@ -3,7 +3,7 @@
 //! Another process may be removing the files of the directory at the same time (see `file_check`). Then the write is
 //! repeated. A process that removes a directory reaches each name only once or twice, so a few attempts are enough.
 
-use super::{Disk, DiskError};
+use super::{Disk, DiskError, reserve};
 
 /// Greatest number of attempts if files are removed in the meantime.
 const ATTEMPTS: u32 = 10;
@@ -34,10 +34,12 @@ pub fn while_removed<T>(mut change: impl FnMut() -> Result<T, DiskError>) -> Res
 
 fn put(disk: &dyn Disk, name: &str, bytes: &[u8]) -> Result<(), DiskError> {
     let fresh = format!("{name}.new");
-    let file = disk.create(&fresh)?;
-    file.write_at(0, bytes)?;
-    file.sync()?;
-    disk.rename(&fresh, name)
+    reserve::spend(disk, || {
+        let file = disk.create(&fresh)?;
+        file.write_at(0, bytes)?;
+        file.sync()?;
+        disk.rename(&fresh, name)
+    })
 }
 
 #[cfg(test)]

@@ -35,7 +35,7 @@ use std::time::Duration;
 
 use packmaster_core::datadir::orphans;
 use packmaster_core::storage::{Disk, DiskError, DiskFile};
-use rustix::fs::{Advice, fadvise};
+use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
 use rustix::io::{Errno, ReadWriteFlags};
 
 use super::write_behind::BackgroundWrittenFile;
@@ -623,6 +623,18 @@ impl DiskFile for PosixFile {
     fn write_at(&self, offset: u64, data: &[u8]) -> Result<(), DiskError> {
         self.not_failed("write")?;
         self.inner.file().write_all_at(data, offset).map_err(failed("write", &self.path))
+    }
+
+    fn allocate(&self, offset: u64, len: u64) -> Result<(), DiskError> {
+        if len == 0 {
+            return Ok(());
+        }
+        match fallocate(self.inner.file(), FallocateFlags::empty(), offset, len) {
+            Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INTR) => {
+                self.write_at(offset, &vec![0; len as usize])
+            }
+            allocated => allocated.map_err(|error| failed("allocate", &self.path)(error.into())),
+        }
     }
 
     fn truncate(&self, len: u64) -> Result<(), DiskError> {

@@ -7,11 +7,11 @@
 //! tries again when there is enough. If the start fails although there is enough space (because of inodes or a quota),
 //! it tries less and less often, since each attempt reads the whole file.
 //!
-//! Nothing here decides what is kept, and nothing is removed to free space.
+//! Before it waits, the start gets most of the reserve (`storage::reserve`). No other file is removed to free space.
 
 use std::time::{Duration, Instant};
 
-use packmaster_core::storage::{Disk, disk_space};
+use packmaster_core::storage::{Disk, disk_space, reserve};
 use slog::{Logger, info, warn};
 
 use crate::config::Config;
@@ -22,6 +22,8 @@ use crate::runtime::startup;
 
 const POLL_EVERY: Duration = Duration::from_secs(1);
 const RETRY: Backoff = Backoff::from_millis(1000, 60_000);
+/// A start that has failed gets the reserve in pieces of this size, except for the last one.
+const RESERVE_PIECE_BYTES: u64 = 1 << 20;
 
 /// An error that may be caused by a full disk.
 pub trait MaybeDiskFullError: std::fmt::Display {
@@ -52,6 +54,10 @@ pub fn when_there_is_space<T, E: MaybeDiskFullError>(
                 Err(error) if error.space_needed().is_some() => error,
                 result => return result,
             };
+            let writable = PosixDisk::new(&config.data).private();
+            if reserve::release(&writable, RESERVE_PIECE_BYTES, RESERVE_PIECE_BYTES) {
+                continue;
+            }
             needed = error.space_needed().unwrap_or(0);
             why = error.to_string();
             retry = if was_waiting { retry.doubled() } else { retry };

@@ -46,7 +46,7 @@ impl NodeLocation {
         self.data_dir().unwrap_or_else(|| ".".to_owned())
     }
 
-    pub(super) fn show_free_space(&self) -> String {
+    pub(in crate::admin) fn show_free_space(&self) -> String {
         self.data_dir().map_or_else(|| "df -h".to_owned(), |dir| format!("df -h {dir}"))
     }
 

@@ -120,8 +120,8 @@ impl Advice {
             Advice::LookAtDisk { at, why } => (
                 at.show_free_space(),
                 format!(
-                    "{at} is failing: {why}. If the disk is not full, look for a slow disk in dmesg; `ctl drain` moves \
-                     the clients away"
+                    "{at} is failing: {why}. Free space on that file system, but delete nothing in the data directory. \
+                     If there is enough, look for a slow disk in dmesg"
                 ),
             ),
             Advice::LookAtKernelLog { at, why } => (

@@ -14,6 +14,7 @@ use crate::delays::{NAMES_EVERY_MS, RetryTimer, SAY_AGAIN_MS};
 use crate::node::state::{Action, Context, DiskTaskPurpose, Event, local_file};
 use crate::storage::DiskError;
 use crate::storage::file_check::{ExpectedFiles, FileCheckFindings};
+use crate::storage::reserve;
 use crate::storage::task::{AMNESIAC, CONFIRMED, CURRENT, DiskTask, REJOINING};
 use crate::types::Now;
 
@@ -56,6 +57,7 @@ fn expected(cx: &Context) -> ExpectedFiles {
         (CONFIRMED, cx.voter.is_rollback_confirmed()),
         (AMNESIAC, cx.voter.is_amnesiac()),
         (REJOINING, rejoins),
+        (reserve::NAME, cx.file.has_reserve()),
     ];
     ExpectedFiles {
         file: cx.file.shelf().file(),

@@ -68,6 +68,17 @@ fn others_go_on(cx: &Context) -> bool {
         && stay >= reports_needed(voters.len(), cx.control.may_shrink())
 }
 
+/// Handles an append that has failed. If it did not fit, another program has taken the space since the last
+/// measurement. The transactions in memory cannot be taken back, so the node starts again without them.
+pub fn on_append_failed(error: &DiskError, cx: &mut Context) {
+    let is_removed_again = matches!(error, DiskError::Io { .. }) && !error.is_failed_sync();
+    if error.is_no_space() && is_removed_again {
+        cx.start_again(&format!("the disk has filled up during a write: {error}"));
+    } else {
+        on_disk_failed(error, cx);
+    }
+}
+
 /// Exits after a disk task has failed. The task is never repeated: after a failed sync it is unknown what the disk
 /// holds. The next start reads and verifies the files.
 pub fn on_disk_failed(error: &DiskError, cx: &mut Context) {

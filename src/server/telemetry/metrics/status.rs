@@ -56,8 +56,8 @@ pub fn put(status: &Status, out: &mut Exposition) {
             for (name, expires) in proxies => {"proxy": name} expires;
         "disbelieved_total", "Implausible messages in a member's name that this node ignored.",
             for node in &status.nodes => {"node": &node.name} disbelieved(node);
-        "peer_disk_full", "1: a member has stopped because its disk is full.",
-            for node in &status.nodes => {"node": &node.name} node.stopped.is_some();
+        "peer_disk_full", "1: a member's disk is full.",
+            for node in &status.nodes => {"node": &node.name} status.has_full_disk(&node.name);
     }
     if let Some(pack) = &status.pack {
         packing(&pack.nodes, out);

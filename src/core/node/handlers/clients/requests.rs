@@ -110,6 +110,8 @@ impl DurusClientHandler {
         let mut actions = Vec::new();
         if cx.control.sends_clients_away(cx.setup.id) {
             actions.push(SessionAction::Close { conn, reason: durus::CloseReason::Drained })
+        } else if cx.file.is_left_behind() {
+            actions.push(SessionAction::Close { conn, reason: durus::CloseReason::DiskFull })
         } else {
             self.sessions.opened(conn, access, cx.now, &mut actions)
         }
@@ -361,6 +363,9 @@ impl DurusClientHandler {
         self.sessions.tick(cx.now, &mut actions);
         if self.serving && cx.control.sends_clients_away(cx.setup.id) {
             self.sessions.send_away(&durus::CloseReason::Drained, &mut actions);
+        }
+        if self.serving && cx.file.is_left_behind() {
+            self.sessions.close_all(&durus::CloseReason::DiskFull, &mut actions);
         }
         self.on_session_actions(actions, cx);
         if self.sessions.needs_wake() {

@@ -16,7 +16,8 @@ use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
 use crate::delays::{
-    ASK_HOLDER_AGAIN_MS, ASK_OPENING_AGAIN_MS, OPENING_PATIENCE_MS, TAIL_FETCH_PATIENCE_MS,
+    ASK_HOLDER_AGAIN_MS, ASK_OPENING_AGAIN_MS, FREE_SPACE_EVERY_MS, OPENING_PATIENCE_MS,
+    TAIL_FETCH_PATIENCE_MS,
 };
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::generations::GenerationHandler;
@@ -25,6 +26,7 @@ use crate::replication::points;
 use crate::replication::transfer::TransactionKey;
 use crate::replication::wire::{self, Position};
 use crate::shelf;
+use crate::storage::task::SHORT_APPEND_BYTES;
 use crate::types::{Chain, Generation, NodeId, Now, Seq, Tip};
 
 /// A request asks for at least this many bytes. The first one asks for as many as the slowest permitted connection
@@ -383,6 +385,13 @@ impl GenerationHandler {
 
     /// Verifies the fetched transactions, and appends those up to `until` to this node's file.
     fn take_fetched(&mut self, data: Bytes, until: Seq, cx: &mut Context) -> HandlerResult {
+        if data.len() > SHORT_APPEND_BYTES && !local_file::has_space_for_copy(data.len() as u64, cx)
+        {
+            if let Some(fetch) = &mut self.tail_fetch {
+                fetch.stage = TailFetchStage::Resting { since: cx.now, ms: FREE_SPACE_EVERY_MS };
+            }
+            return Ok(());
+        }
         let offset = cx.file.tip().offset;
         let mut len = 0;
         for tx in shelf::split_transactions(&data) {

@@ -324,7 +324,10 @@ fn state(serving: bool, counts: bool, cx: &Context) -> NodeState {
         confirms: is_voter && master.is_some_and(|(epoch, _)| voter::confirms(epoch, cx)),
         majority: majority(voters.len()) as u32,
         epoch: master.map_or(0, |(epoch, _)| epoch.0),
-        serves: serving && cx.voter.quarantined().is_none() && local_file::is_current_file(cx),
+        serves: serving
+            && cx.voter.quarantined().is_none()
+            && local_file::is_current_file(cx)
+            && !cx.file.is_left_behind(),
         hears_master: master.is_some_and(|(_, id)| peers::reaches_master(id, cx)),
         is_master: master.is_some_and(|(_, id)| id == me),
         drained: cx.control.sends_clients_away(me) || cx.stopping.is_leaving(),

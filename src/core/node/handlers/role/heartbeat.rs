@@ -5,11 +5,15 @@ use packmaster_proto::control::{Beat, NodeReport};
 use crate::node::handlers::role::Role;
 use crate::node::state::{Context, local_file, members};
 use crate::plausible::PeerClaimKind;
-use crate::policy::disk_space;
 
 impl Role {
     /// Why another node should be master, although this node still answers; None if nothing is wrong.
     pub fn failing(&self, cx: &Context) -> Option<String> {
+        self.other_failure(cx).or_else(|| self.space_failure(cx))
+    }
+
+    /// Like `failing`, without a lack of disk space.
+    pub(super) fn other_failure(&self, cx: &Context) -> Option<String> {
         if let Some(why) = cx.stopping.stopped() {
             return Some(why.to_owned());
         }
@@ -30,23 +34,20 @@ impl Role {
                 "transactions that the other nodes lack are damaged on its disk".to_string(),
             );
         }
-        match cx.file.free_bytes() {
-            Some(free) if free < disk_space::FREE_BYTES_MIN => {
-                Some(format!("its disk is nearly full: {} KiB are left", free >> 10))
-            }
-            _ => None,
-        }
+        None
     }
 
     /// Whether this node is in sync: it is the serving master, or a slave of the current epoch whose file is a verified
     /// prefix of the master's and whose link is not stalled. Always false while the node is quarantined or recovering,
-    /// and while its file is not the current generation's, is being cut back, or has lost its name.
+    /// and while its file is not the current generation's, is being cut back, has lost its name, or has no space for
+    /// what is committed.
     pub fn in_step(&self, cx: &Context) -> bool {
         if cx.voter.quarantined().is_some()
             || cx.voter.recovering().is_some()
             || !local_file::is_current_file(cx)
             || cx.file.cutting()
             || cx.file.is_nameless()
+            || cx.file.is_left_behind()
         {
             return false;
         }
@@ -68,6 +69,7 @@ impl Role {
         beat.in_step = self.in_step(cx);
         beat.failing = self.failing(cx).unwrap_or_default();
         beat.drained_for = self.drained_for(cx).map_or(0, |transfer_target| transfer_target.0);
+        self.put_space(beat, cx);
         self.put_voters(beat, cx);
         beat.opening_moved_bytes = self.opening_moved_bytes();
         beat.acknowledged_seq = if beat.open { cx.acknowledged.upto().0 } else { 0 };

@@ -68,6 +68,7 @@ impl Role {
     pub fn is_held(&self, asker: &RequestKey) -> bool {
         let Role::Master(master) = self else { return false };
         master.held.iter().any(|(held, _)| held == asker)
+            || master.without_space.has(asker)
             || master.preparing.as_ref().is_some_and(|large| large.asker == *asker)
     }
 

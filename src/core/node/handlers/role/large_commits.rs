@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::durus::ForwardedCommit;
 use crate::node::handlers::role::Role;
+use crate::node::handlers::role::full_disks::WithoutSpace;
 use crate::node::handlers::role::serve::RequestKey;
 use crate::node::state::Context;
 use crate::shelf::TxBuilder;
@@ -56,7 +57,9 @@ impl Role {
             return;
         }
         let Some(commit) = self.unless_held(asker, commit, cx) else { return };
-        if let Err(why) = self.check_and_append(asker, commit, Some(building), cx) {
+        if let Err(why) =
+            self.check_and_append(asker, commit, Some(building), WithoutSpace::Wait, cx)
+        {
             slog::warn!(cx.log, "can't check a large commit"; "why" => why.why());
         }
     }

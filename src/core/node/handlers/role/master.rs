@@ -19,6 +19,7 @@ use crate::durus::{
 };
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::Role;
+use crate::node::handlers::role::full_disks::CommitsWithoutSpace;
 use crate::node::handlers::role::handover::HandoverCommitHold;
 use crate::node::handlers::role::large_commits::LargeCommit;
 use crate::node::handlers::role::register::OidHolderRegistration;
@@ -46,7 +47,7 @@ struct ParsedAck {
 #[derive(Serialize, Deserialize)]
 pub struct Master {
     pub(super) epoch: Epoch,
-    voters: Vec<NodeId>,
+    pub(super) voters: Vec<NodeId>,
     /// This mastership's voters are not the settled ones, so it commits nothing before Raft has recorded its `Opened`.
     pub(super) has_new_voters: bool,
     /// Slaves that are behind this node's durable data: how many bytes were transferred to each, and since when.
@@ -90,6 +91,7 @@ pub struct Master {
     pub(super) held_for_other_reason: bool,
     /// The large commit that is being built. Other commits wait for it.
     pub(super) preparing: Option<LargeCommit>,
+    pub(super) without_space: CommitsWithoutSpace,
 }
 
 impl Master {
@@ -131,6 +133,7 @@ impl Master {
             held: Vec::new(),
             held_for_other_reason: false,
             preparing: None,
+            without_space: CommitsWithoutSpace::default(),
         }
     }
 }
@@ -315,6 +318,7 @@ impl Role {
         self.note_lagging(cx);
         self.poll_oid_block(cx);
         self.poll_confirm(cx);
+        self.poll_commits_without_space(cx);
         self.poll_held(cx);
         self.poll_first_root(cx);
         self.stream(cx);

@@ -3,6 +3,7 @@
 pub mod acknowledged;
 pub mod confirm;
 pub mod damaged;
+mod full_disks;
 pub mod handover;
 pub mod heartbeat;
 pub mod held;

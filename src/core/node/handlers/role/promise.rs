@@ -81,6 +81,8 @@ impl Role {
     pub fn promise(&mut self, epoch: Epoch, cx: &mut Context) {
         assert!(epoch > cx.voter.promised(), "promise {epoch} after {}", cx.voter.promised());
         cx.voter.promise(epoch);
+        // The next master may not have the transaction for which there was no space.
+        cx.file.end_wait_for_space();
         if let Role::Master(master) = &*self {
             slog::info!(cx.log, "no longer master"; "epoch" => master.epoch.0, "fenced_by" => epoch.0);
         }

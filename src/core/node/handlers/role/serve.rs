@@ -18,6 +18,7 @@ use crate::milestones::{self, Milestone};
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::Role;
 use crate::node::handlers::role::acknowledged::acknowledged_for;
+use crate::node::handlers::role::full_disks::WithoutSpace;
 use crate::node::handlers::role::large_commits::is_large;
 use crate::node::handlers::role::master::next_time_us;
 use crate::node::state::{Context, HandlerResult, consensus, peers};
@@ -258,7 +259,7 @@ impl Role {
         }
         milestones::reach(Milestone::Arrived(commit.commit_id));
         match self.unless_held(asker, commit, cx) {
-            Some(commit) => self.check_and_append(asker, commit, None, cx),
+            Some(commit) => self.check_and_append(asker, commit, None, WithoutSpace::Wait, cx),
             None => Ok(()),
         }
     }
@@ -272,11 +273,12 @@ impl Role {
 
     /// Checks a commit, and appends it or answers it. `made` is its transaction if it was built before
     /// (`large_commits`).
-    pub fn check_and_append(
+    pub(super) fn check_and_append(
         &mut self,
         asker: RequestKey,
         commit: Arc<ForwardedCommit>,
         made: Option<TxBuilder>,
+        without_space: WithoutSpace,
         cx: &mut Context,
     ) -> HandlerResult {
         let session = asker.session(commit.session);
@@ -295,19 +297,19 @@ impl Role {
             records: &commit.records,
             touched: commit.touched.as_ref(),
         };
-        let mut verdict = self.decide_commit(&asker, &request, cx)?;
-        let registered = self.master().and_then(|master| master.registered.get(&asker.holder()));
-        if verdict == CommitVerdict::Accept
-            && registered.is_some_and(|known| known.is_mistaken(&commit))
-        {
-            verdict = CommitVerdict::Refused(
-                "it uses an oid that a restore has given back to its former object".into(),
-            );
-        }
+        let verdict = self.decide_commit(&asker, &request, &commit, cx)?;
         if verdict != CommitVerdict::SendTouched {
             self.release(&asker, commit.session);
         }
         let answer = match verdict {
+            CommitVerdict::Accept if !self.has_space_for(&commit, cx) => {
+                if without_space == WithoutSpace::Wait {
+                    self.wait_for_space(asker, commit, cx);
+                    return Ok(());
+                }
+                self.refuse_for_space(&commit, cx);
+                MasterAnswer::NoSpace
+            }
             CommitVerdict::Accept => {
                 if made.is_none() && is_large(&commit, cx) {
                     self.prepare(asker, commit, cx)
@@ -330,22 +332,30 @@ impl Role {
             }
             CommitVerdict::Refused(why) => MasterAnswer::Refused(why),
         };
-        if let (MasterAnswer::Conflict { .. } | MasterAnswer::Refused(_), Some(master)) =
-            (&answer, self.master())
-        {
+        self.answer_commit(asker, answer, cx);
+        Ok(())
+    }
+
+    /// Sends the answer to a commit. A refusal is remembered for repeated requests.
+    fn answer_commit(&mut self, asker: RequestKey, answer: MasterAnswer, cx: &mut Context) {
+        let is_refusal = matches!(
+            answer,
+            MasterAnswer::Conflict { .. } | MasterAnswer::NoSpace | MasterAnswer::Refused(_)
+        );
+        if is_refusal && let Some(master) = self.master() {
             master.refused.insert(asker, answer.clone());
             while master.refused.len() > REFUSED_MAX {
                 master.refused.pop_first();
             }
         }
         send_answer(asker, answer, cx);
-        Ok(())
     }
 
     fn decide_commit(
         &mut self,
         asker: &RequestKey,
         request: &CommitRequest<'_>,
+        commit: &ForwardedCommit,
         cx: &mut Context,
     ) -> HandlerResult<CommitVerdict> {
         let acknowledged = acknowledged_for(asker, cx);
@@ -356,7 +366,18 @@ impl Role {
                 0 => master.start.unwrap_or_default(),
                 seq => Seq(seq),
             });
-        cx.file.check_commit(request, acknowledged, restored, &master.oids)
+        if mutants::broken(Mutant::RefusedBeforeLookup) && !self.has_space_for(commit, cx) {
+            return Ok(CommitVerdict::Accept);
+        }
+        let verdict = cx.file.check_commit(request, acknowledged, restored, &master.oids)?;
+        let registered = master.registered.get(&asker.holder());
+        if verdict == CommitVerdict::Accept
+            && registered.is_some_and(|known| known.is_mistaken(commit))
+        {
+            let why = "it uses an oid that a restore has given back to its former object";
+            return Ok(CommitVerdict::Refused(why.into()));
+        }
+        Ok(verdict)
     }
 }
 

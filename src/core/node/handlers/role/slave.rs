@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::Role;
+use crate::node::handlers::role::full_disks::take_space;
 use crate::node::state::{
     BadMessage, Context, DiskTaskPurpose, Event, HandlerResult, TransactionPiece, bad, consensus,
     local_file, voter,
@@ -14,7 +15,7 @@ use crate::node::state::{
 use crate::plausible::{SEQ_AHEAD_MAX, within};
 use crate::replication::wire;
 use crate::storage::loss::LossBound;
-use crate::storage::task::{DiskTask, RECOVERING};
+use crate::storage::task::{DiskTask, RECOVERING, SHORT_APPEND_BYTES};
 use crate::types::{BootId, Chain, Epoch, Generation, NodeId, Seq, Tip};
 use crate::{shelf, work};
 
@@ -125,6 +126,11 @@ fn take_one(
             "append: seq {seq} is of epoch {}, which is later than the append's",
             tx.meta.epoch
         ));
+    }
+    // An epoch start is tiny, and without it no master could serve reads.
+    let is_epoch_start = matches!(tx.meta.kind, shelf::TransactionKind::EpochStart);
+    if !is_epoch_start && !take_space(bytes.len() as u64, cx) {
+        return Ok(ReceivedTransactionKind::NoSpace);
     }
     cx.file.extend(&tx, bytes.clone());
     Ok(ReceivedTransactionKind::New(bytes, seq))
@@ -389,7 +395,37 @@ impl Role {
             self.refuse_append(from, &append, cx);
             return Ok(());
         }
+        if cx.file.awaits_space() {
+            return self.take_position(from, &append, cx);
+        }
         self.take(from, append, cx)
+    }
+
+    /// Takes only the committed position from an append, while there is no space for transactions. The answer repeats
+    /// the number of an earlier append, so the master does not resume its stream.
+    fn take_position(
+        &mut self,
+        from: NodeId,
+        append: &ParsedAppend,
+        cx: &mut Context,
+    ) -> HandlerResult {
+        let tip = cx.file.tip().seq;
+        if append.prev.seq <= tip && is_readable_in_file(&append.prev, cx)? {
+            self.matched(from, append.commit, append.prev.seq, false, tip, cx);
+            learn_announced(from, append.acknowledged, cx);
+            cx.emit(Event::Committed);
+        }
+        if append.commit.seq > cx.file.committed() && !cx.file.is_left_behind() {
+            let has_it = append.commit.seq <= tip && is_readable_in_file(&append.commit, cx)?;
+            if !has_it {
+                cx.file.note_left_behind();
+                cx.heartbeat_soon();
+            }
+        }
+        if append.want_reply {
+            self.acknowledge(cx);
+        }
+        Ok(())
     }
 
     fn take(&mut self, from: NodeId, append: ParsedAppend, cx: &mut Context) -> HandlerResult {
@@ -426,6 +462,7 @@ impl Role {
                     proved = seq;
                 }
                 Ok(ReceivedTransactionKind::Known(seq)) => proved = seq,
+                Ok(ReceivedTransactionKind::NoSpace) => break,
                 Ok(ReceivedTransactionKind::Fork) => {
                     self.refuse_append(from, &append, cx);
                     forks = true;
@@ -461,6 +498,11 @@ impl Role {
         let tip = cx.file.tip();
         let key = piece.key(append.generation, append.base_hash, append.prev);
         let mut outcome = Ok(());
+        // The probe of a new master also names its epoch start as a piece.
+        let bytes = key.bytes().filter(|bytes| *bytes > SHORT_APPEND_BYTES as u64);
+        if append.prev == tip && bytes.is_some_and(|bytes| !take_space(bytes, cx)) {
+            return self.take_position(from, append, cx);
+        }
         if append.prev == tip {
             outcome = cx
                 .file
@@ -489,6 +531,7 @@ impl Role {
                     is_bad = false;
                     local_file::write_appended(tip.offset, bytes, cx);
                 }
+                Ok(ReceivedTransactionKind::NoSpace) => is_bad = false,
                 // The master sends the whole transaction again.
                 Ok(_) => outcome = bad(format!("the received pieces are not {}", key.end)),
                 Err(why) => outcome = Err(why),
@@ -513,6 +556,8 @@ enum ReceivedTransactionKind {
     New(Bytes, Seq),
     Known(Seq),
     Fork,
+    /// It would extend the file, but does not fit on the disk.
+    NoSpace,
 }
 
 fn join(mut parts: Vec<Bytes>) -> Bytes {

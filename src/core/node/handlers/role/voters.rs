@@ -49,6 +49,7 @@ impl Role {
             lagging.is_some_and(|(_, since)| cx.now.since_ms(*since) >= stalled_ms)
                 || !health.is_mutual(me, *id, silence_ms, cx.now)
                 || cx.peers.is_stalled(*id)
+                || master.is_held_back_by(*id, cx)
                 || health.beat(*id).is_some_and(|beat| beat.quarantined.is_some())
         };
         let slaves = cx.control.data_members().map(|member| member.id).filter(|id| *id != me);

@@ -8,6 +8,7 @@ mod garbage;
 mod losses;
 mod rechain;
 mod served;
+mod space;
 mod tasks;
 mod transfer;
 
@@ -18,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     acknowledged::*, cut_back::*, damage::*, follow::*, garbage::*, losses::*, rechain::*,
-    served::*, tasks::*, transfer::*,
+    served::*, space::*, tasks::*, transfer::*,
 };
 use crate::durus::{CommitChecker, CommitContext, CommitRequest, CommitVerdict, OidPool};
 use crate::node::state::{Context, HandlerResult, members};
@@ -26,7 +27,7 @@ use crate::replication::transfer::TransactionAssembler;
 use crate::replication::wire::Position;
 use crate::shelf::Shelf;
 use crate::storage::task::DiskTask;
-use crate::types::{Chain, Epoch, Generation, Now, Oid, Seq, Tip};
+use crate::types::{Chain, CommitId, Epoch, Generation, Now, Oid, Seq, Tip};
 
 /// The current data file with its positions, and the open files of other generations.
 #[derive(Serialize, Deserialize)]
@@ -71,6 +72,8 @@ pub struct LocalFile {
     repair_bytes: u64,
     /// Free bytes on the disk when it was last checked; None if that is unknown.
     free_bytes: Option<u64>,
+    /// How far the file can grow; None if the data directory has no reserve.
+    space: Option<SpaceLimit>,
 }
 
 impl LocalFile {
@@ -98,6 +101,7 @@ impl LocalFile {
             fetched_bytes: 0,
             repair_bytes: 0,
             free_bytes: None,
+            space: None,
             shelf,
         }
     }
@@ -208,6 +212,11 @@ impl LocalFile {
         Ok(self.checker.check(request, &context)?)
     }
 
+    /// Records that a commit was refused, so that no later copy of it is stored.
+    pub fn note_refused(&mut self, commit_id: CommitId) {
+        self.checker.remember_conflict(commit_id);
+    }
+
     pub fn forget_incoming(&mut self) {
         self.incoming = TransactionAssembler::default();
     }
@@ -259,6 +268,7 @@ pub fn take_file(mut shelf: Shelf, durable: Tip, cx: &mut Context) {
     old.keep_reads(false);
     cx.file.shelf.keep_reads(true);
     cx.file.durable = durable;
+    cx.file.end_wait_for_space();
     cx.disk(DiskTaskPurpose::Flip, DiskTask::Flip { target });
     // The disk does this after the flip and before any append. The sync marker of the old file does not apply to the
     // new one.

@@ -65,6 +65,13 @@ pub enum DiskTaskPurpose {
     Housekeeping,
 }
 
+impl DiskTaskPurpose {
+    /// Whether the task is a `DiskTask::Append`.
+    pub fn is_append(&self) -> bool {
+        matches!(self, Self::Append { .. } | Self::AppendNext { .. } | Self::BaseBlock { .. })
+    }
+}
+
 /// The last marker of how far the file is synced, and when it was written.
 #[derive(Serialize, Deserialize)]
 pub struct LastSyncMarker {

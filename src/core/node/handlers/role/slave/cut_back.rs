@@ -5,10 +5,14 @@ use packmaster_proto::replication as pb;
 
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::Role;
+use crate::node::handlers::role::full_disks::take_space;
 use crate::node::handlers::role::slave::is_in_file;
 use crate::node::state::{Context, HandlerResult, local_file};
 use crate::replication::{points, wire};
 use crate::types::NodeId;
+
+/// A cut of at most this many bytes may use the part of the reserve that is for elections.
+const SMALL_CUT_BYTES: u64 = 64 << 10;
 
 impl Role {
     /// The master reports where the two files diverge. This node truncates its file, or sends more positions.
@@ -43,7 +47,11 @@ impl Role {
             cx.send(from, Kind::AppendReply(reply));
             return Ok(());
         }
-        if mismatch == point.seq.next() {
+        // What is cut off is first copied to an orphan file.
+        let cut_bytes = cx.file.tip().offset.saturating_sub(point.offset);
+        if mismatch == point.seq.next()
+            && (cut_bytes <= SMALL_CUT_BYTES || take_space(cut_bytes, cx))
+        {
             local_file::cut_back(point, &format!("epoch {} of node {from}", common.epoch), cx);
         }
         Ok(())

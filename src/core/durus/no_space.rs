@@ -1,0 +1,56 @@
+//! Tells a client that its commit was refused for lack of disk space.
+//!
+//! The protocol has only one status for a refused commit, so every client gets that of a conflict. A client that wants
+//! the cause then loads the *cause marker*, an oid that names no object. If its last commit has found no space, the
+//! status is `F`. Otherwise, and on a server that does not know the marker, it is `K`, as for any missing object.
+
+use bytes::Bytes;
+
+use super::node::{CommittedStateView, SessionAction};
+use super::sessions::Sessions;
+use super::wire;
+use crate::types::{ConnId, Now, Oid};
+
+/// The oid whose load asks why the last commit was refused.
+const CAUSE_MARKER: Oid = Oid(0x7fff_fffd << 32);
+/// Status of a load of the marker: too few voters had disk space for the last commit.
+const NO_SPACE: u8 = b'F';
+
+impl Sessions {
+    /// Handles the answer that a commit is not stored and never will be, for lack of disk space. No other client is to
+    /// blame, so the session earns no reservation, and no conflict is counted.
+    pub(super) fn no_space(
+        &mut self,
+        id: u64,
+        now: Now,
+        view: &dyn CommittedStateView,
+        out: &mut Vec<SessionAction>,
+    ) {
+        let Some((conn, commit)) = self.take_commit(id) else { return };
+        let session = self.sessions.get_mut(&conn).expect("a commit has a session");
+        session.found_no_space = true;
+        session.attempts.on_no_space();
+        session.invalid.forget_ahead(conn, &self.log);
+        session.pool.refused(&commit.records);
+        self.settle(conn, commit, wire::INVALID, now, out);
+        self.close_if_revoked(conn, out);
+        self.resume_delayed_syncs(now, out);
+        self.continue_session(conn, Ok(()), now, view, out);
+    }
+
+    /// Answers the load if it asks for the cause of a refusal. Returns whether it did.
+    pub(super) fn answer_cause(
+        &mut self,
+        conn: ConnId,
+        oid: Oid,
+        out: &mut Vec<SessionAction>,
+    ) -> bool {
+        if oid != CAUSE_MARKER {
+            return false;
+        }
+        let session = self.sessions.get_mut(&conn).expect("an open session");
+        let status = if session.found_no_space { NO_SPACE } else { wire::KEY_ERROR };
+        session.send(conn, Bytes::copy_from_slice(&[status]), out);
+        true
+    }
+}
