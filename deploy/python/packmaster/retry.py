@@ -17,7 +17,7 @@ from durus.serialize import ObjectWriter
 
 from .connection_state import discard_changes
 from .outcome import Outcome, note_unknown_outcome
-from .storage import ClientStorage, CommitOutcomeUnknown, Unavailable
+from .storage import ClientStorage, CommitOutcomeUnknown, DiskFull, Unavailable
 
 _Result = TypeVar("_Result")
 _FIRST_PAUSE_S = 0.002
@@ -34,7 +34,8 @@ def transact(
 
     It works with any storage. `work` must have no other effects than on the database. A commit with an unknown outcome
     is repeated only if `work` is `idempotent`: it looks whether it was done already. Any other exception, and that of
-    the last attempt, is raised after the changes were discarded, which does not wait for the network.
+    the last attempt, is raised after the changes were discarded, which does not wait for the network. `DiskFull` is
+    raised at once, since another attempt would not help.
 
     If a commit may be stored, the error says so: it is `CommitOutcomeUnknown`, or the application's own exception with
     a note.
@@ -78,7 +79,8 @@ class _Transaction:
                 self._was_unknown, self._is_committing = self._was_unknown or is_unknown, False
                 self._discard(error)
                 is_conflict = isinstance(error, ConflictError) and not is_unknown
-                if attempts == 0 or not (is_conflict or (self._idempotent and isinstance(error, CommitOutcomeUnknown))):
+                may_repeat = is_conflict or (self._idempotent and isinstance(error, CommitOutcomeUnknown))
+                if attempts == 0 or not may_repeat or isinstance(error, DiskFull):
                     if self._was_unknown and (is_conflict or isinstance(error, Unavailable)):
                         message = "the outcome of an earlier attempt is unknown, it may be stored now or later"
                         raise CommitOutcomeUnknown(f"{message}; the last attempt has failed: {error!r}") from error

@@ -50,6 +50,8 @@ _OID_MAX = 2**64 - 1
 _RETRY_PAUSE_S = 0.1
 # How often the data of one commit is sent at most. After a refusal the node reserves the next try, so two nearly always do.
 _SENDS_MAX = 4
+# No object has this oid. Its load is answered with F if the last commit has found no disk space, and otherwise with K.
+_CAUSE_MARKER = int8_to_str(0x7FFF_FFFD << 32)
 
 _log = logging.getLogger("packmaster")
 
@@ -69,6 +71,14 @@ class ConnectionLost(ConflictError):
 # Neither a ConflictError nor an OSError, so that no loop that catches those repeats the commit.
 class CommitOutcomeUnknown(DurusError):
     """The commit may have been stored, or may still be stored later. Call `abort()` to continue."""
+
+
+# A WriteConflictError, because that is what every other client gets for the same refusal.
+class DiskFull(WriteConflictError):
+    """The commit was not stored, because too few nodes have disk space for it. Call `abort()`; reads still work."""
+
+    def __str__(self) -> str:
+        return "the commit was refused and is not stored: the disks of the cluster are full; see `packmaster status`"
 
 
 class Unavailable(DurusError, ConnectionError):
@@ -284,7 +294,7 @@ class ClientStorage(Storage):
             # Without a change, the refusal has another cause, and would be repeated.
             if conflict or not changed:
                 break
-        return conflict or WriteConflictError()
+        return conflict or _refusal(link)
 
     def _check_unloaded(self, link: Link, records: dict[bytes, bytes]) -> ConflictError | None:
         """A `ComputedAttribute` is changed without a load. So the commit must find out whether it is retired."""
@@ -414,6 +424,12 @@ def _new_oid(link: Link) -> bytes:
         link.send(b"M" + bytes([_OIDS_PER_REQUEST]))
         link.unused_oids = split_oids(link.read(8 * _OIDS_PER_REQUEST))[::-1]
     return link.unused_oids.pop()
+
+
+def _refusal(link: Link) -> WriteConflictError:
+    """The error for a refused commit whose transaction has no known conflict. The node knows the cause."""
+    link.send(b"L" + _CAUSE_MARKER)
+    return DiskFull() if link.read_status(b"FKI") == b"F" else WriteConflictError()
 
 
 def _pack(link: Link) -> None:
