@@ -144,8 +144,7 @@ def full_disk(play, prometheus):
     fill(play, 2 << 20)
     prometheus.expect('NodeFailing', 'NoSpaceForPack')
     fill(play, 0)
-    prometheus.expect('DiskFull', 'NodeDown')
-    play.launch('n3')
+    prometheus.expect('DiskFull')
     (play.home / 'n3/ballast').unlink()
 
 

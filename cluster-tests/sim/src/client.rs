@@ -253,6 +253,11 @@ impl Client {
         self.count
     }
 
+    /// Whether the client has sent the data of a commit, and has no answer yet.
+    pub fn awaits_outcome(&self) -> bool {
+        self.wait == Wait::CommitEnd
+    }
+
     pub fn is_idle(&self) -> bool {
         self.wait == Wait::Nothing
     }

@@ -66,6 +66,7 @@ impl MutantTestSetup {
             M::NoPackOnLowSpace | M::OldFileNotReleased | M::UselessPackRepeated => {
                 Options::with_filling_disks()
             }
+            M::RefusedBeforeLookup | M::FullSlaveTakes => Options::with_full_disks(),
             M::OwnClockBelieved => Options::with_wrong_clock(),
             M::StatelessNotChecked | M::ReferencedNotTold => Options::with_computed_values(),
             M::RestoreBuiltOnce => Options::with_wrong_restores(),

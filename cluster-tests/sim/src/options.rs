@@ -129,6 +129,8 @@ pub struct Options {
     pub physics: Option<ThroughputLimits>,
     /// The size of each disk in bytes. `None`: disks have no limit.
     pub disk_bytes: Option<u64>,
+    /// With `disk_bytes`: the nodes have reserves, and another program fills their disks.
+    pub fills_disks: bool,
 }
 
 impl Default for Options {
@@ -184,6 +186,7 @@ impl Default for Options {
             late_beats: false,
             physics: None,
             disk_bytes: None,
+            fills_disks: false,
         }
     }
 }
@@ -200,6 +203,19 @@ impl Options {
             common_rot: true,
             faults: false,
             faults_ms: 1500,
+            last_pack_permille: 0,
+            ..Options::default()
+        }
+    }
+
+    /// No faults but full disks, and restarts on them.
+    pub fn with_full_disks() -> Options {
+        Options {
+            disk_bytes: Some(256 << 20),
+            fills_disks: true,
+            clients: 2,
+            faults: false,
+            faults_ms: 1000,
             last_pack_permille: 0,
             ..Options::default()
         }

@@ -15,6 +15,7 @@ mod decisions;
 mod disks;
 mod events;
 mod filling;
+mod full_disks;
 mod host;
 mod inject;
 mod late_beats;
@@ -374,6 +375,8 @@ impl World {
             self.change_disks_behind_a_member();
         } else if self.options.loses_disk {
             self.change_disk_beside_a_witness();
+        } else if self.options.fills_disks {
+            self.fill_disks();
         } else if self.options.damages_sole_voter {
             self.until(faults_until / 2, |_| false);
             self.damage_sole_voter();

@@ -25,8 +25,6 @@ const NEARLY_FULL: u64 = 6 << 20;
 const STUCK_MS: u64 = 600_000;
 /// A limit against hangs. The disk stays full or stuck until the cluster has reacted.
 const PATIENCE_S: u64 = 60;
-/// Logged by a node that is started on a full disk.
-const WAITS: &str = "This node waits and starts as soon as there is enough space";
 
 fn place(host: usize, nodes: &[usize], packs: bool) -> Place {
     Place { host, nodes: nodes.to_vec(), packs }
@@ -172,8 +170,7 @@ fn worsen(fixture: &mut Fixture, loss_permille: u32, delay_ms: (u32, u32)) {
 }
 
 /// Fills a node's disk in two steps. When it is nearly full, the node must report it and give up mastership. When it is
-/// full, the node must stop, and the others must say why. Started again, it must wait until there is space, and then
-/// join.
+/// full, the node must say so and keep running, also after a restart.
 fn fill(fixture: &mut Fixture, whom: Whom) {
     let i = whom.find(fixture);
     let name = fixture.cluster.nodes[i].name.clone();
@@ -190,8 +187,8 @@ fn fill(fixture: &mut Fixture, whom: Whom) {
         (told && barred && relieved).then_some(())
     });
     fixture.wait_for_commits("commits while a disk is nearly full", 20);
-    // A node that misses a pack for lack of space appends nothing any more, so nothing would stop it. It must catch up
-    // when there is space again, and the fault starts anew.
+    // A node that misses a pack for lack of space appends nothing any more. It must catch up when there is space
+    // again, and the fault starts anew.
     if has_missed_a_pack(fixture, &name) {
         fixture.cluster.nodes[i].small_disk().empty();
         fixture.cluster.wait_healthy();
@@ -199,39 +196,21 @@ fn fill(fixture: &mut Fixture, whom: Whom) {
         return fill(fixture, whom);
     }
     fixture.cluster.nodes[i].small_disk().fill(0);
-    let out_of_space =
-        |fixture: &Fixture| fixture.cluster.nodes[i].log_text().contains("No space left on device");
-    let deadline = Instant::now() + Duration::from_secs(PATIENCE_S);
-    while !out_of_space(fixture) {
-        assert!(Instant::now() < deadline, "{name} does not notice that its disk is full");
-        fixture.pause(20, 30);
-    }
+    wait_until_full(fixture, &name);
     fixture.wait_for_commits("commits while a disk is full", 20);
-    let deadline = Instant::now() + Duration::from_secs(PATIENCE_S);
-    while !has_failed(fixture, i) {
-        assert!(Instant::now() < deadline, "{name} still runs on a full disk");
-        fixture.pause(20, 30);
-    }
-    fixture.cluster.wait_for("the others to report why it has stopped", PATIENCE_S, |cluster| {
-        let status = cluster.try_status().ok()?;
-        let told = status.node(&name).state.starts_with("stopped: no space on its disk");
-        let hint = |line: &&String| line.contains("df -h") && line.contains("has stopped");
-        let hint = status.next.iter().find(hint);
-        let typed = hint.is_some_and(|line| cluster.type_line(line).done().stdout.contains('%'));
-        (told && typed).then_some(())
-    });
-    // Started again, the node waits for space.
-    let waits = |fixture: &Fixture| fixture.cluster.nodes[i].log_text().matches(WAITS).count();
-    let before = waits(fixture);
+    assert!(fixture.cluster.has_ended(i).is_none(), "{name} has stopped on a full disk");
+    fixture.cluster.kill(i);
+    fixture.cluster.nodes[i].small_disk().fill(0);
     fixture.cluster.launch(i);
-    let deadline = Instant::now() + Duration::from_secs(PATIENCE_S);
-    while waits(fixture) == before {
-        assert!(Instant::now() < deadline, "{name} does not log that it waits for disk space");
-        fixture.pause(20, 30);
-    }
-    fixture.pause(1200, 1500);
-    assert!(!has_failed(fixture, i), "{name} has stopped again for lack of disk space");
-    fixture.wait_for_commits("commits while a node waits for disk space", 20);
+    fixture.cluster.wait_for("the node to start on its full disk", PATIENCE_S, |cluster| {
+        cluster.try_status_of(i).ok()
+    });
+    wait_until_full(fixture, &name);
+    fixture.wait_for_commits("commits after a restart on a full disk", 20);
+    assert!(
+        fixture.cluster.has_ended(i).is_none(),
+        "{name} has stopped after its restart on a full disk"
+    );
     fixture.cluster.nodes[i].small_disk().empty();
     fixture.cluster.wait_healthy();
     fixture.healed(i);
@@ -246,15 +225,10 @@ fn has_missed_a_pack(fixture: &Fixture, name: &str) -> bool {
     })
 }
 
-/// Whether the node's process has ended. It must have ended with an error.
-fn has_failed(fixture: &mut Fixture, i: usize) -> bool {
-    match fixture.cluster.has_ended(i) {
-        Some(status) => {
-            assert!(!status.success(), "node {i} ended successfully on a full disk");
-            true
-        }
-        None => fixture.cluster.nodes[i].pid().is_none(),
-    }
+fn wait_until_full(fixture: &Fixture, name: &str) {
+    fixture.cluster.wait_for("the full disk to be reported", PATIENCE_S, |cluster| {
+        (cluster.try_status().ok()?.node(name).state == "failing: its disk is full").then_some(())
+    });
 }
 
 fn slow_down(fixture: &mut Fixture, whom: Whom, ms: u64) {

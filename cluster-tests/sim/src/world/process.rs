@@ -12,6 +12,7 @@ use packmaster_core::pack::JobRateLimits;
 use packmaster_core::recorder::{Outcome, Recorder, Recording, RecordingHeader, recorded};
 use packmaster_core::replication::transfer::TransferSettings;
 use packmaster_core::storage::checked::CheckedDisk;
+use packmaster_core::storage::reserve;
 use packmaster_core::storage::task::{CURRENT, DiskTaskExecutor};
 use packmaster_core::storage::{Disk, synced};
 use packmaster_core::types::{BootId, NodeId, Now};
@@ -156,6 +157,9 @@ impl World {
         let opened = self.trace.said(BAD_BASE);
         let by_index = self.trace.said(BY_INDEX);
         let started = known.map_err(|error| error.to_string()).and_then(|known| {
+            if self.options.fills_disks {
+                reserve::create(&*disk).map_err(|error| error.to_string())?;
+            }
             setup.born = known.born;
             setup.kept = Arc::new(identity::kept(CLUSTER, id, known));
             let started = start(setup, now).map_err(|error| error.to_string())?;

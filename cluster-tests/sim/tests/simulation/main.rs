@@ -39,6 +39,7 @@ mod common_rot;
 mod computed;
 mod damaged_everywhere;
 mod filling;
+mod full_disks;
 mod indexes;
 mod limits;
 mod progress;
