@@ -92,7 +92,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: packmaster, node: n3}
             exp_annotations:
-              summary: "n3 of packmaster has stopped because its disk is full."
+              summary: "n3 of packmaster has a full disk."
               runbook_url: deploy/guides/trouble.md#packmasterdiskfull
       - {alertname: PackmasterDiskFull, eval_time: 90m}
   - interval: 1m

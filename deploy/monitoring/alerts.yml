@@ -107,7 +107,7 @@ groups:
         expr: max by (job, node) (packmaster_peer_disk_full) == 1
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.node }} of {{ $labels.job }} has stopped because its disk is full."
+          summary: "{{ $labels.node }} of {{ $labels.job }} has a full disk."
           runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmasterdiskfull"
       - alert: PackmasterNoSpaceForPack
         # problems: no_space_for_pack
