@@ -23,6 +23,7 @@ use crate::control::{
     ElectionPhase, LastPackEnd, Member, NO_MASTER, Pack, Refusal, Role, Settings, TOO_FEW_IN_SYNC,
 };
 use crate::delays::{BUILDER_PATIENCE_MS, PACK_TURN_AGAIN_MS, RetryTimer};
+use crate::policy::commit_space;
 use crate::policy::{disk_space, eligible};
 use crate::replication::quorum::majority;
 use crate::types::{NodeId, Now, PackId};
@@ -555,6 +556,10 @@ pub fn preflight(view: &ControllerView<'_>) -> Result<(), Refusal> {
     check_in_sync(view)?;
     for id in view.state.voters().into_iter().filter(|id| view.is_alive(*id)) {
         let beat = view.beat(id).expect("alive nodes have said something");
+        // A voter that a full disk has left behind counts as away, so that the others can still make space.
+        if commit_space::is_full(beat) && !beat.in_step {
+            continue;
+        }
         disk_space::check(beat).map_err(|why| format!("{} {why}", name(view, id)))?;
     }
     Ok(())

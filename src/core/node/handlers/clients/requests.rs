@@ -16,7 +16,8 @@ use crate::durus::{self, CommitChecker, ReadError, SessionAction, UncommittedTai
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::clients::DurusClientHandler;
 use crate::node::state::{
-    Action, Context, DamagedBlockTable, HandlerResult, Input, members, peers, stop, voter,
+    Action, Context, DamagedBlockTable, HandlerResult, Input, local_file, members, peers, stop,
+    voter,
 };
 use crate::replication::requests::{ReplyEnvelope, RequestEnvelope, put_still_cached};
 use crate::replication::wire;
@@ -110,7 +111,7 @@ impl DurusClientHandler {
         let mut actions = Vec::new();
         if cx.control.sends_clients_away(cx.setup.id) {
             actions.push(SessionAction::Close { conn, reason: durus::CloseReason::Drained })
-        } else if cx.file.is_left_behind() {
+        } else if local_file::is_behind_on_full_disk(cx) {
             actions.push(SessionAction::Close { conn, reason: durus::CloseReason::DiskFull })
         } else {
             self.sessions.opened(conn, access, cx.now, &mut actions)
@@ -364,7 +365,7 @@ impl DurusClientHandler {
         if self.serving && cx.control.sends_clients_away(cx.setup.id) {
             self.sessions.send_away(&durus::CloseReason::Drained, &mut actions);
         }
-        if self.serving && cx.file.is_left_behind() {
+        if self.serving && local_file::is_behind_on_full_disk(cx) {
             self.sessions.close_all(&durus::CloseReason::DiskFull, &mut actions);
         }
         self.on_session_actions(actions, cx);

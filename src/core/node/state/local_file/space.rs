@@ -100,6 +100,14 @@ impl LocalFile {
     }
 }
 
+/// Whether this node cannot serve clients because its disk is full: it lacks commits, or a whole generation.
+pub fn is_behind_on_full_disk(cx: &Context) -> bool {
+    let lacks_generation =
+        cx.control.generation().is_some_and(|current| current.number > cx.file.generation());
+    cx.file.is_left_behind()
+        || (lacks_generation && cx.file.is_disk_full() && cx.file.next().is_none())
+}
+
 /// Measures the space if that is due, or if the file is about to grow much: by `bytes`.
 pub fn measure_space(bytes: u64, cx: &mut Context) {
     let Some(space) = &cx.file.space else { return };
