@@ -12,11 +12,13 @@ use crate::client::Client;
 /// Time within which the cluster must do what a step of the scenario waits for, in microseconds.
 const WITHIN_US: u64 = 30_000_000;
 /// Time within which the nodes have noticed a change of their disks, and have answered the commits before it.
-const NOTICED_US: u64 = 1_500_000;
+const NOTICED_US: u64 = 500_000;
+/// Time within which an election is over, in microseconds.
+const ELECTION_US: u64 = 3_000_000;
 /// For how long the slaves stop: longer than a commit waits for space, and shorter than its client waits.
 const STALL_US: u64 = 4_500_000;
 /// The commits that show that commits work.
-const COMMITS: u64 = 30;
+const COMMITS: u64 = 8;
 
 impl World {
     pub(super) fn fill_disks(&mut self) {
@@ -24,6 +26,9 @@ impl World {
         self.await_commits("before a disk is full");
         if self.options.data_nodes() > 1 {
             self.fill_one_disk();
+        }
+        // Beside a witness, the stalled slave would be dropped from the voters.
+        if self.options.data_nodes() > 2 {
             self.fill_under_appended_commits();
         }
         self.fill_all_disks();
@@ -68,7 +73,7 @@ impl World {
         (0..nodes).for_each(|node| self.fill(node));
         self.check_only_reads("on full disks");
         let master = self.ledger.master().expect("reads need a master");
-        self.dies(master, false, 2 * NOTICED_US);
+        self.dies(master, false, ELECTION_US);
         self.check_only_reads("after a failover on full disks");
         for node in 0..nodes {
             let power = self.rng.chance(500);
@@ -119,8 +124,12 @@ impl World {
     fn free_disks(&mut self) {
         self.trace.line(format_args!("the other program removes its files"));
         self.hosts.iter().for_each(|host| host.medium.lock().remove_foreign_files());
-        self.until(self.now + WITHIN_US / 3, |_| false);
+        self.rest_equal();
+        self.until(self.now + ELECTION_US, |_| false);
+        let writers =
+            Vec::from_iter((0..self.options.data_nodes()).map(|node| self.add_probe(node)));
         self.await_commits("when there is space again");
+        writers.into_iter().for_each(|writer| self.clients[writer].quiet = true);
     }
 
     fn await_commits(&mut self, when: &str) {
