@@ -130,7 +130,7 @@ pub struct Options {
     /// The size of each disk in bytes. `None`: disks have no limit.
     pub disk_bytes: Option<u64>,
     /// With `disk_bytes`: the nodes have reserves, and another program fills their disks.
-    pub fills_disks: bool,
+    pub has_reserves: bool,
 }
 
 impl Default for Options {
@@ -186,7 +186,7 @@ impl Default for Options {
             late_beats: false,
             physics: None,
             disk_bytes: None,
-            fills_disks: false,
+            has_reserves: false,
         }
     }
 }
@@ -212,7 +212,7 @@ impl Options {
     pub fn with_full_disks() -> Options {
         Options {
             disk_bytes: Some(256 << 20),
-            fills_disks: true,
+            has_reserves: true,
             clients: 2,
             faults: false,
             faults_ms: 1000,

@@ -375,7 +375,7 @@ impl World {
             self.change_disks_behind_a_member();
         } else if self.options.loses_disk {
             self.change_disk_beside_a_witness();
-        } else if self.options.fills_disks {
+        } else if self.options.has_reserves {
             self.fill_disks();
         } else if self.options.damages_sole_voter {
             self.until(faults_until / 2, |_| false);

@@ -157,7 +157,7 @@ impl World {
         let opened = self.trace.said(BAD_BASE);
         let by_index = self.trace.said(BY_INDEX);
         let started = known.map_err(|error| error.to_string()).and_then(|known| {
-            if self.options.fills_disks {
+            if self.options.has_reserves {
                 reserve::create(&*disk).map_err(|error| error.to_string())?;
             }
             setup.born = known.born;
