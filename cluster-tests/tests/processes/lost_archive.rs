@@ -95,6 +95,14 @@ fn the_loss_of_the_oldest_folder_is_a_fault_until_it_is_back_or_accepted() {
     lose();
     fs::rename(standby.path("gone"), &oldest).unwrap();
     wait_archive(&cluster, "no fault", |archive| archive["fault"].is_null());
+
+    // The folder comes back in a later term of the archiver, which has never seen it.
+    lose();
+    set(&cluster, "archive.every", "1s");
+    archived(&cluster, 3);
+    archived(&cluster, 4);
+    fs::rename(standby.path("gone"), &oldest).unwrap();
+    wait_archive(&cluster, "no fault", |archive| archive["fault"].is_null());
     follow_advice(&cluster, &lose());
     cluster.finish();
 }

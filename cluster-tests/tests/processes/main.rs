@@ -31,6 +31,7 @@ mod failover;
 mod fairness;
 mod follower;
 mod forged_numbers;
+mod full_archive;
 mod full_disks;
 mod fuzz_corpus;
 mod garbage_input;

@@ -233,3 +233,22 @@ fn objects_in_a_cold_storage_class_are_a_fault_and_not_vouched_for() {
     }
     site.cluster.finish();
 }
+
+#[test]
+fn a_bucket_over_its_quota_is_pruned_and_then_gets_the_new_generation() {
+    let site = Site::start(None);
+    let has_oldest = || site.bucket().objects.keys().any(|key| key.contains("-n000001-"));
+    site.bucket().refusal = Some(|head| head.starts_with("put").then_some((403, "QuotaExceeded")));
+    site.cluster.ctl(&["pack", "--wait"]).done();
+    site.wait_text("error", "QuotaExceeded");
+    assert!(has_oldest());
+    set(&site.cluster, "archive.keep", "1s");
+    site.wait("the removal", |_| !has_oldest());
+
+    site.bucket().refusal = None;
+    archived(&site.cluster, 3);
+    site.wait("a sound archive", |archive| {
+        archive["error"].is_null() && archive["fault"].is_null()
+    });
+    site.cluster.finish();
+}

@@ -60,9 +60,14 @@ impl InspectedListing {
     }
 
     /// The time that the start of the retention period must pass before a folder can be removed. None if there is only
-    /// one folder.
+    /// one folder, and nothing before it.
     pub fn next_removal_us(&self) -> Option<u64> {
-        let firsts = self.findings.ranges.iter().skip(1).filter_map(|range| range.first);
+        // An interrupted removal leaves what looks like an unfinished upload.
+        let has_remains = self.survey.folders.first().is_some_and(|oldest| {
+            self.survey.unfinished.iter().any(|remains| remains.name < oldest.name)
+        });
+        let successors = self.findings.ranges.iter().skip(usize::from(!has_remains));
+        let firsts = successors.filter_map(|range| range.first);
         firsts.map(|first| first.time_us).filter(|time_us| *time_us > 0).min()
     }
 
@@ -150,6 +155,11 @@ impl ArchiveHealthTracker {
         text
     }
 
+    /// Records that the archive is in its place, even if nothing could be written to it.
+    pub(crate) fn note_found(&self) {
+        self.lock().missing.clear();
+    }
+
     /// Records that a store shared by all nodes has lost what was written, and resets what was known about it.
     pub fn note_lost(&self, why: &str) {
         let lost = self.lost_text(&format!("{why}, so a new copy was started"));
@@ -201,11 +211,22 @@ impl ArchiveHealthTracker {
             let gone = FolderName::parse(&report.oldest_folder)
                 .filter(|known| *known < oldest.name && !was_pruned);
             let why = |folder: &FolderName| format!("its oldest folder, {folder}, is gone");
-            if report.lost.starts_with(&why(&oldest.name)) {
+            let is_back = match FolderName::parse(&report.lost_folder) {
+                Some(lost) => oldest.name <= lost,
+                // Version 0.4.0 names the folder only in the text.
+                None => report.lost.starts_with(&why(&oldest.name)),
+            };
+            let has_expired = !report.lost_folder.is_empty()
+                && range.first.is_some_and(|first| (1..=kept_since_us).contains(&first.time_us));
+            if is_back || has_expired {
                 report.lost.clear();
+                report.lost_folder.clear();
             }
-            if let Some(gone) = gone.filter(|_| report.lost.is_empty()) {
+            if let Some(gone) = gone
+                && report.lost.is_empty()
+            {
                 report.lost = self.lost_text(&why(&gone));
+                report.lost_folder = gone.to_string();
             }
             report.oldest_folder = oldest.name.to_string();
         }
@@ -242,6 +263,15 @@ impl ArchiveHealthTracker {
             return Ok(false);
         }
         probed
+    }
+
+    /// Whether the store again has the folder that the report calls gone. Costs one request while there is such a
+    /// folder. Only a review ends the fault.
+    pub(crate) fn is_lost_folder_back(&self, store: &Arc<dyn Store>) -> Result<bool, SourceError> {
+        let Some(name) = FolderName::parse(&self.lock().lost_folder) else { return Ok(false) };
+        let mut folder = Folder::new(store, name.clone());
+        store.list(Some(name.as_str()), &mut |_, object| folder.add_listed(object))?;
+        Ok(!folder.pieces.is_empty() && !folder.is_unfinished())
     }
 
     /// Records damage in a folder. It is reported until a verification has got past that folder.

@@ -1,7 +1,7 @@
 //! Removes the oldest folders of an archive, as far as no restore to a recent point in time needs them.
 //!
 //! The newest folder always stays. Nothing is removed unless the oldest remaining folder has been read and found
-//! intact, and no later folder is missing an object.
+//! intact, and no later folder is missing an object. Pruning writes nothing, so it also works in a full store.
 
 use std::sync::Arc;
 
@@ -24,6 +24,9 @@ pub fn prune(
     if survey.doubt.is_some() || survey.tie().is_some() {
         return Ok(None);
     }
+    if ends_with_headless_upload(&mut survey.folders)? {
+        survey.folders.pop();
+    }
     let Some((kept, first)) = first_needed(&mut survey.folders, since_us)? else { return Ok(None) };
     let (older, needed) = survey.folders.split_at_mut(kept);
     let abandoned = survey.unfinished.iter().filter(|folder| folder.name < needed[0].name);
@@ -37,6 +40,17 @@ pub fn prune(
     }
     needless.iter().try_for_each(|folder| remove(&**store, folder))?;
     Ok(Some((needless.len(), first)))
+}
+
+/// Whether the first upload of the newest folder has stopped just before its head, as it may when the store is full.
+/// Such a folder replaces no older one, but it does not keep the older ones from expiring either.
+fn ends_with_headless_upload(folders: &mut [Folder]) -> Result<bool, SourceError> {
+    let [.., before, newest] = folders else { return Ok(false) };
+    if before.lists_next || newest.lists_head {
+        return Ok(false);
+    }
+    newest.examine()?;
+    Ok(newest.fault().is_some())
 }
 
 /// Whether some folder has only states before `since_us`, so that `prune` would remove it.

@@ -367,6 +367,10 @@ impl Standby {
         true
     }
 
+    pub fn may_prune(&self) -> bool {
+        self.writer.may_prune()
+    }
+
     /// Archives what the last `follow` has copied.
     pub fn archive(&mut self) -> Result<WriteOutcome, WriteError> {
         let Some(update) = self.update.clone() else { return Ok(WriteOutcome::Undecided) };

@@ -9,8 +9,9 @@ use packmaster_core::types::{Chain, Seq};
 use sha1::{Digest, Sha1};
 
 use super::encoding::ArchiveEncryptionKeys;
+use super::health::ArchiveHealthTracker;
 use super::inspect::inspect;
-use super::names::{FolderName, HEAD, Piece};
+use super::names::{FolderName, HEAD, NEXT, Piece};
 use super::object::encode;
 use super::prune::prune;
 use super::reader::{RestoreError, RestorePoint};
@@ -384,6 +385,76 @@ fn nothing_is_pruned_while_what_would_stay_is_damaged() {
         assert_ne!(site.prune(u64::MAX), Ok(1), "{key:?}");
         assert_eq!(site.keys(), keys);
     }
+}
+
+#[test]
+fn expired_folders_are_pruned_wherever_the_first_upload_of_a_new_folder_stops() {
+    for writes in 0.. {
+        let mut site = Site::new(Flavor::Cluster, 0);
+        site.standby = Standby::new(&site.store, 256);
+        site.commit_and_archive();
+        site.pack_and_commit(1);
+        let oldest = site.keys()[0].0.clone();
+        site.database.pack(0);
+        site.commit();
+        site.store.plan(Some((writes, Event::Outage)));
+        if site.standby.run(&site.database.source(2), site.now_us).is_ok() {
+            assert!(writes > 3, "the upload had only {writes} objects");
+            return;
+        }
+        assert!(site.standby.may_prune());
+        site.prune(u64::MAX).unwrap();
+        assert!(site.keys().iter().all(|(folder, _)| *folder != oldest), "after {writes} writes");
+        site.store.plan(None);
+        site.commit_and_archive();
+        assert_eq!(site.value(None), Ok(site.now_us));
+        assert!(inspect(&(site.store.clone() as Arc<dyn Store>), true).unwrap().is_sound());
+    }
+}
+
+#[test]
+fn a_writer_that_cannot_continue_the_archive_may_not_prune_it() {
+    let mut site = Site::new(Flavor::Cluster, 2);
+    let older = site.database.clone();
+    site.pack_and_commit(1);
+    let mut other = Database::new(Flavor::Cluster, 2);
+    other.commit(10, 0);
+    site.store.plan(Some((0, Event::Outage)));
+    for database in [older, other] {
+        let mut standby = Standby::new(&site.store, 1 << 20);
+        assert!(standby.run(&database.source(1), site.now_us).is_err());
+        assert!(!standby.may_prune());
+    }
+}
+
+#[test]
+fn the_remains_of_an_interrupted_removal_are_due_for_pruning() {
+    let mut site = Site::new(Flavor::Cluster, 3);
+    site.pack_and_commit(1);
+    let (oldest, first_piece) = site.keys().remove(0);
+    for name in [NEXT, HEAD, &first_piece] {
+        site.store.remove(&oldest, name).unwrap();
+    }
+    let store: Arc<dyn Store> = site.store.clone();
+    let health = ArchiveHealthTracker::new("/a", Default::default(), "");
+    let removal_us = health.review(&store, 0).unwrap().next_removal_us().unwrap();
+    assert_eq!(site.prune(removal_us), Ok(1));
+    assert_eq!(health.review(&store, 0).unwrap().next_removal_us(), None);
+}
+
+#[test]
+fn the_loss_of_a_folder_ends_when_the_folder_would_have_expired() {
+    let mut site = Site::new(Flavor::Cluster, 3);
+    site.pack_and_commit(1);
+    let store: Arc<dyn Store> = site.store.clone();
+    let health = ArchiveHealthTracker::new("/a", Default::default(), "");
+    let removal_us = health.review(&store, 0).unwrap().next_removal_us().unwrap();
+    let oldest = site.keys()[0].0.clone();
+    site.store.objects().retain(|(folder, _), _| *folder != oldest);
+    health.review(&store, removal_us - 1).unwrap();
+    assert_eq!(health.report().lost_folder, oldest);
+    health.review(&store, removal_us).unwrap();
+    assert_eq!(health.report().fault, "");
 }
 
 #[test]

@@ -136,6 +136,7 @@ pub struct Writer {
     updates_since_listing: usize,
     is_undecided: bool,
     has_failed: bool,
+    may_prune: bool,
     /// The file of the last update, and its base.
     base: Option<(Arc<dyn DiskFile>, BaseIdentity)>,
     /// The last piece of the archive that a file of the replica contained.
@@ -175,6 +176,7 @@ impl Writer {
             updates_since_listing: 0,
             is_undecided: false,
             has_failed: false,
+            may_prune: false,
             base: None,
             archived: None,
             is_compared: false,
@@ -199,6 +201,12 @@ impl Writer {
             folder.pieces.len() + usize::from(folder.lists_head) + usize::from(folder.lists_next)
         };
         Some(older.iter().map(objects).sum())
+    }
+
+    /// Whether the last comparison has shown that the file may continue the archive, even if its upload then failed.
+    /// Nothing may be removed otherwise: the archive may be another database's, or have a newer history than the file.
+    pub fn may_prune(&self) -> bool {
+        self.may_prune
     }
 
     /// Removes what no restore within `keep_us` needs, for a writer that has only its own clock. The clock is trusted
@@ -295,6 +303,7 @@ impl Writer {
         update: &ArchiveUpdateRequest,
         idle_us: u64,
     ) -> Result<WriteOutcome, WriteError> {
+        self.may_prune = false;
         if let Some(why) = self.expected.as_ref().and_then(|expected| expected.why_missing(&survey))
         {
             return Err(WriteError::Missing(why));
@@ -438,6 +447,7 @@ impl Writer {
         update: &ArchiveUpdateRequest,
         idle_us: u64,
     ) -> Result<WriteOutcome, WriteError> {
+        self.may_prune = true;
         let folder = survey.folders.last_mut().expect("the file continues this folder");
         let fault = folder.fault();
         let summary = self.summary_after(folder.summary(), folder.furthest().1, update);
@@ -482,6 +492,8 @@ impl Writer {
         update: &ArchiveUpdateRequest,
     ) -> Result<WriteOutcome, WriteError> {
         let before = survey.folders.last();
+        // An empty place proves nothing: another database's archive may be mounted there later.
+        self.may_prune = before.is_some();
         let is_rollback = before.is_some_and(|before| before.name.timeline != name.timeline);
         let earlier = before.map(|before| before.furthest().1.clone()).unwrap_or_default();
         let inherited = if is_rollback { PieceSummary::default() } else { earlier.clone() };
@@ -603,6 +615,7 @@ impl Writer {
             piece: last,
         });
         self.is_compared = true;
+        self.may_prune = true;
         self.survey = Some(survey);
         Ok(())
     }

@@ -109,6 +109,19 @@ impl Archiver {
 
     /// Uploads all waiting files. Returns whether the archive has the current file, or `None` if none was offered.
     pub fn update(&mut self, idle: Duration) -> Result<Option<bool>, WriteError> {
+        let updated = self.upload_waiting(idle);
+        // The store may be full.
+        if matches!(updated, Err(WriteError::Failed(_)))
+            && self.writer.may_prune()
+            && let Some(held) = self.handover.waiting.newest()
+            && self.prune_if_due(&held)
+        {
+            return self.upload_waiting(idle);
+        }
+        updated
+    }
+
+    fn upload_waiting(&mut self, idle: Duration) -> Result<Option<bool>, WriteError> {
         loop {
             match self.handover.waiting.next() {
                 None => return Ok(None),
@@ -151,19 +164,22 @@ impl Archiver {
     }
 
     /// Removes old folders from the archive when that is due. A failure costs only space, so it is only reported.
-    fn prune_if_due(&mut self, held: &ReplicaFile) {
+    /// Returns whether the pruning was due and has succeeded.
+    fn prune_if_due(&mut self, held: &ReplicaFile) -> bool {
         let is_due =
             |keep: &Duration| self.pruned.is_none_or(|at| at.elapsed() >= PRUNE_EVERY.min(*keep));
-        let Some(keep) = self.keep.filter(is_due) else { return };
+        let Some(keep) = self.keep.filter(is_due) else { return false };
         self.pruned = Some(Instant::now());
         let last = LastTransaction::read(held.end, |offset, buf| held.file.read_at(offset, buf));
         let last_us = last.ok().flatten().map_or(0, |last| last.time_us);
-        if let Err(error) = self.writer.prune(keep.as_micros() as u64, last_us) {
+        let pruned = self.writer.prune(keep.as_micros() as u64, last_us);
+        if let Err(error) = &pruned {
             errln!("{}: old folders are not removed: {error}", self.place);
         }
         for remark in self.writer.take_remarks() {
             errln!("{}: {remark}", self.place);
         }
+        pruned.is_ok()
     }
 
     /// Reports the bytes that were added since the last time.

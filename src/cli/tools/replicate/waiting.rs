@@ -181,6 +181,13 @@ impl ArchiveQueue {
         Some(NextUpload::Retired(*number, update))
     }
 
+    /// The newest file in the queue.
+    pub fn newest(&self) -> Option<ReplicaFile> {
+        let state = lock(&self.0.state);
+        let present = state.present.as_ref().map(|present| &present.held);
+        present.or(state.retired.back().map(|retired| &retired.held)).cloned()
+    }
+
     /// Drops the old file with this number, because the archive has it or cannot use it.
     pub fn done(&self, number: u64) {
         let done = lock(&self.0.state).retired.pop_front_if(|oldest| oldest.number == number);

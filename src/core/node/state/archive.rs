@@ -22,6 +22,7 @@ pub struct ArchiveReportState {
     report: Option<(ArchiveReport, Now)>,
     backup_wall_us: u64,
     is_unseen: bool,
+    is_pruning: bool,
 }
 
 fn peers(cx: &Context) -> impl Iterator<Item = &NodeReport> {
@@ -52,6 +53,10 @@ pub fn newest_report(cx: &Context) -> Option<&ArchiveReport> {
 
 /// Whether this node has recently failed to archive, so that another node should be the archiver.
 pub fn has_failed(cx: &Context) -> bool {
+    // If the store is full, every node fails. A change of the archiver would only make the pruning start again.
+    if cx.archive.is_pruning {
+        return false;
+    }
     let is_recent =
         cx.archive.report.as_ref().is_some_and(|(_, at)| cx.now.since_ms(*at) < ARCHIVE_FAILED_MS);
     is_recent && own_report(cx).is_some_and(|report| !report.error.is_empty())
@@ -81,6 +86,7 @@ pub fn answer(request: &AdminRequest, cx: &mut Context) -> Option<AdminReply> {
         _ => return None,
     };
     cx.archive.is_unseen = turn.is_unseen;
+    cx.archive.is_pruning = turn.is_pruning;
     if let Some(stored) = turn.stored.clone() {
         // After a rescue, a position of the former cluster would hide all new reports.
         let own = (cx.file.generation().0, cx.file.tip().seq.0);

@@ -4,6 +4,7 @@
 //! so that a store that hangs delays nothing else. Neither is joined when it ends: writers of one history need no lock.
 
 mod mount;
+mod pruning;
 mod service_hint;
 mod stored;
 mod upkeep;
@@ -29,6 +30,7 @@ use slog::{Logger, info, warn};
 use tokio::runtime::Handle;
 
 use self::mount::MountCheck;
+use self::pruning::PruneState;
 use self::stored::ArchiveReportFile;
 use super::admin_gateway::AdminGateway;
 use super::files::{CommittedDataFiles, CoreClient, DataFile};
@@ -77,6 +79,9 @@ struct ArchiverAssignment {
     needs_review: AtomicBool,
     /// A pack has ended. The nodes keep the older file until the next update, and may need its space.
     has_new_generation: AtomicBool,
+    /// An update has succeeded in this term.
+    has_uploaded: AtomicBool,
+    pruning: PruneState,
 }
 
 /// Starts the archiver. Its threads end when the core no longer answers.
@@ -107,6 +112,7 @@ fn take_turns(asker: &CoreClient, directory: &Path, log: &Logger) {
         .and_then(|text| text.trim().parse().ok())
         .unwrap_or(0);
     let (mut term, mut reported) = (None::<Arc<ArchiverAssignment>>, None);
+    let mut former_term: Option<Arc<ArchiverAssignment>> = None;
     let (mut on_disk, mut stored) = ArchiveReportFile::read(directory);
     let (mut mount, mut believed_time) = (MountCheck::default(), TrustedTimeStore::open(directory));
     let mut generation = 0;
@@ -118,6 +124,7 @@ fn take_turns(asker: &CoreClient, directory: &Path, log: &Logger) {
             backup_wall_us,
             stored: stored.clone().map(Box::new),
             is_unseen: mount.is_unseen(),
+            is_pruning: term.as_ref().is_some_and(|term| term.pruning.is_running()),
         };
         let answer = asker.ask(Verb::ArchiveTurn(turn));
         let Some(mut orders) = answer.ok().and_then(|reply| ArchiveOrders::decode(reply.data).ok())
@@ -148,9 +155,16 @@ fn take_turns(asker: &CoreClient, directory: &Path, log: &Logger) {
         }
         if let Some(ended) = term.take_if(|term| term.orders != orders) {
             ended.is_over.store(true, Ordering::Relaxed);
+            former_term = Some(ended);
         }
         if term.is_none() && orders.is_archiver {
-            term = Some(ArchiverAssignment::begin(orders, known, time, asker, directory, log));
+            let pruning = match former_term.take() {
+                Some(former) if former.orders == orders => former.pruning.for_next_term(),
+                _ => PruneState::default(),
+            };
+            term = Some(ArchiverAssignment::begin(
+                orders, known, time, pruning, asker, directory, log,
+            ));
         }
         term.iter().for_each(|term| *lock(&term.time) = (time, Instant::now()));
         sleep(pause);
@@ -163,6 +177,7 @@ impl ArchiverAssignment {
         orders: ArchiveOrders,
         known: Option<ArchiveReport>,
         time: ClusterTime,
+        pruning: PruneState,
         asker: &CoreClient,
         directory: &Path,
         log: &Logger,
@@ -182,6 +197,8 @@ impl ArchiverAssignment {
             is_doubted: AtomicBool::new(false),
             needs_review: AtomicBool::new(true),
             has_new_generation: AtomicBool::new(false),
+            has_uploaded: AtomicBool::new(false),
+            pruning,
         });
         let worker = term.clone();
         if let Err(error) = spawn("archive", move || worker.upload()) {
@@ -214,6 +231,12 @@ impl ArchiverAssignment {
         ClusterTime { wall_us: time.wall_us + at.elapsed().as_micros() as u64, ..time }
     }
 
+    /// The shorter of `longest` and `scrub.every`, or `longest` if that setting is 0.
+    fn pause(&self, longest: Duration) -> Duration {
+        let every = Duration::from_millis(self.settings.scrub_every_ms);
+        if every.is_zero() { longest } else { longest.min(every) }
+    }
+
     fn is_s3(&self) -> bool {
         self.orders.url.starts_with("s3://")
     }
@@ -238,14 +261,32 @@ impl ArchiverAssignment {
 
     fn upload(self: Arc<ArchiverAssignment>) {
         let every = Duration::from_millis(self.settings.archive_every_ms);
-        let (mut uploads, mut due) = (None, Instant::now());
+        let mut uploads = None;
+        let mut due = Instant::now();
+        let mut has_upkeep = false;
         while self.rest_until_update(due) {
             let began = Instant::now();
-            let updated = match &mut uploads {
+            let opened = match &mut uploads {
                 Some(uploads) => Ok(uploads),
                 None => self.open().map(|store| uploads.insert(ArchiveUploader::new(&self, store))),
             };
-            due = match updated.and_then(|uploads| uploads.update(&self)) {
+            let updated = opened.and_then(|uploads| {
+                let updated = uploads.update(&self);
+                let may_prune = uploads.writer.may_prune();
+                self.pruning.allow(may_prune);
+                if may_prune {
+                    self.health.note_found();
+                }
+                // The upkeep does not wait for an upload to succeed, since a full store must be pruned first.
+                if may_prune && !has_upkeep {
+                    let term = self.clone();
+                    let store = uploads.store.clone();
+                    spawn("archive upkeep", move || upkeep::run(&term, store))?;
+                    has_upkeep = true;
+                }
+                updated
+            });
+            due = match updated {
                 Ok(true) => began + every,
                 Ok(false) => Instant::now() + TURN_EVERY,
                 Err(error) => {
@@ -269,8 +310,7 @@ struct ArchiveUploader {
     current: Option<(Generation, u64)>,
     /// The newest data file as of the last attempt. An older one must not stay open, or its removal would free no space.
     open_file: Option<DataFile>,
-    /// The store for the upkeep thread, until that is started.
-    store: Option<Arc<dyn Store>>,
+    store: Arc<dyn Store>,
     /// Since when this node has been waiting for a node with an older file to take over.
     lacks_since: Option<Instant>,
     /// When the store was last found to have all of `current`; None after a failure.
@@ -293,7 +333,7 @@ impl ArchiveUploader {
             writer,
             current: None,
             open_file: None,
-            store: Some(store),
+            store,
             lacks_since: None,
             confirmed: None,
             older_objects: None,
@@ -301,7 +341,7 @@ impl ArchiveUploader {
     }
 
     /// Updates the archive. Returns whether it has everything that was acknowledged before the call.
-    fn update(&mut self, term: &Arc<ArchiverAssignment>) -> Result<bool> {
+    fn update(&mut self, term: &ArchiverAssignment) -> Result<bool> {
         let time = term.time();
         let asked = UpToDateAt { at: Instant::now(), wall_us: time.wall_us };
         // If the cluster has no master, the status says so.
@@ -346,10 +386,7 @@ impl ArchiveUploader {
             info!(term.log, "the archive is up to date"; "url" => &term.orders.url, "seq" => seq);
         }
         self.current = Some((newest.generation, newest.len));
-        if let Some(store) = self.store.take() {
-            let term = term.clone();
-            spawn("archive upkeep", move || upkeep::run(&term, store))?;
-        }
+        term.has_uploaded.store(true, Ordering::Relaxed);
         Ok(true)
     }
 

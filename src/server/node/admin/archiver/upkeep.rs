@@ -1,4 +1,4 @@
-//! Lists the archive, reads it back (`scrub.*`), and removes what `archive.keep` does not keep.
+//! Lists the archive, reads it back (`scrub.*`), and starts the `pruning`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -6,10 +6,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use packmaster_core::replica::{ReplicaError, SourceError};
-use slog::{info, warn};
+use slog::warn;
 
+use super::pruning::Pruner;
 use super::{ArchiverAssignment, IDLE_S3_EVERY};
-use crate::archive::{self, ArchiveEncryptionKeys, Store, words};
+use crate::archive::{ArchiveEncryptionKeys, Store};
 use crate::system::lock;
 
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -17,22 +18,15 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 const REVIEW_EVERY: Duration = Duration::from_secs(86_400);
 /// While there is a fault or an error, the archive is listed this often.
 const AGAIN_AFTER: Duration = Duration::from_secs(600);
-/// Old folders are removed at most this often. An attempt reads a whole folder, so a retry waits up to a day.
-const PRUNE_EVERY: Duration = Duration::from_secs(3600);
 
 /// The state of the thread that lists, verifies and prunes the archive.
 struct ArchiveMaintenance<'a> {
     term: &'a ArchiverAssignment,
     store: Arc<dyn Store>,
-    /// `InspectedListing::next_removal_us` of the last review.
-    next_removal_us: Option<u64>,
+    pruner: Pruner<'a>,
     oldest_piece: Option<(String, String)>,
-    /// The former oldest piece, if the archive has lost it. It may come back before the writer has noticed the loss.
-    lost_piece: Option<(String, String)>,
     reviewed: Instant,
     probed: Instant,
-    /// The earliest time for the next removal of old folders.
-    prune_due: Instant,
     /// The earliest time for the next verification, after one has failed.
     verification_due: Instant,
     /// Why the last verification has failed. A successful listing does not clear this.
@@ -44,12 +38,10 @@ pub(super) fn run(term: &Arc<ArchiverAssignment>, store: Arc<dyn Store>) {
     let mut upkeep = ArchiveMaintenance {
         term,
         store: Arc::new(PacedStore { store, term: term.clone(), due: now.into() }),
-        next_removal_us: None,
+        pruner: Pruner::new(term),
         oldest_piece: None,
-        lost_piece: None,
         reviewed: now,
         probed: now,
-        prune_due: now,
         verification_due: now,
         verification_error: None,
     };
@@ -62,12 +54,6 @@ pub(super) fn run(term: &Arc<ArchiverAssignment>, store: Arc<dyn Store>) {
 }
 
 impl ArchiveMaintenance<'_> {
-    /// The shorter of `longest` and `scrub.every`, or `longest` if that setting is 0.
-    fn pause(&self, longest: Duration) -> Duration {
-        let every = Duration::from_millis(self.term.settings.scrub_every_ms);
-        if every.is_zero() { longest } else { longest.min(every) }
-    }
-
     fn has_trouble(&self) -> bool {
         let report = self.term.health.report();
         let has_damage = report.verification.is_some_and(|pass| !pass.fault.is_empty());
@@ -76,10 +62,13 @@ impl ArchiveMaintenance<'_> {
 
     fn step(&mut self) {
         let (term, every_us) = (self.term, self.term.settings.scrub_every_ms * 1000);
-        let has_changed = term.needs_review.swap(false, Ordering::Relaxed) | self.prune();
-        let may_verify = Instant::now() >= self.verification_due;
+        let has_pruned = self.pruner.prune_if_due(&self.store);
+        let has_changed = term.needs_review.swap(false, Ordering::Relaxed) || has_pruned;
+        // A verification may take hours, and must not delay the pruning of a store that is full.
+        let may_verify =
+            term.has_uploaded.load(Ordering::Relaxed) && Instant::now() >= self.verification_due;
         let verifies = may_verify && term.health.is_verification_due(every_us, term.time().wall_us);
-        let pause = if self.has_trouble() { self.pause(AGAIN_AFTER) } else { REVIEW_EVERY };
+        let pause = if self.has_trouble() { self.term.pause(AGAIN_AFTER) } else { REVIEW_EVERY };
         let is_due = verifies || self.reviewed.elapsed() >= pause || !self.probe();
         if !has_changed && !is_due {
             return;
@@ -99,7 +88,7 @@ impl ArchiveMaintenance<'_> {
         warn!(term.log, "the archive is incomplete or damaged, or can't be read back";
             "why" => failure.unwrap_or(report.fault));
         if may_verify {
-            self.verification_due = self.reviewed + self.pause(AGAIN_AFTER);
+            self.verification_due = self.reviewed + self.term.pause(AGAIN_AFTER);
         }
         // The writer can only repair the newest folder. The review that the writer requests after a repair must not
         // trigger another repair.
@@ -114,12 +103,8 @@ impl ArchiveMaintenance<'_> {
         let review = term
             .health
             .review(&self.store, keep_us.map_or(0, |keep_us| now_us.saturating_sub(keep_us)))?;
-        self.next_removal_us = review.next_removal_us();
-        let before = std::mem::replace(&mut self.oldest_piece, review.oldest_piece());
-        let is_lost = |piece: &_| {
-            Some(piece) != self.oldest_piece.as_ref() && !term.health.report().lost.is_empty()
-        };
-        self.lost_piece = self.lost_piece.take().filter(is_lost).or(before.filter(is_lost));
+        self.pruner.on_review(&review);
+        self.oldest_piece = review.oldest_piece();
         if verifies {
             let every_us = term.settings.scrub_every_ms * 1000;
             let verified = term.health.verify(&*self.store, &review, every_us, now_us);
@@ -129,61 +114,20 @@ impl ArchiveMaintenance<'_> {
     }
 
     /// Probes the store if that is due and no fault is known. Returns false if the probe of the oldest piece fails for
-    /// any reason, or finds that a lost piece is back. Returns true otherwise, also if nothing was probed.
+    /// any reason, or finds that a lost folder is back. Returns true otherwise, also if nothing was probed.
     fn probe(&mut self) -> bool {
         let every = if self.term.is_s3() {
             IDLE_S3_EVERY
         } else {
             Duration::from_millis(self.term.settings.archive_every_ms)
         };
-        if self.probed.elapsed() < self.pause(every) || self.has_trouble() {
+        if self.probed.elapsed() < self.term.pause(every) || self.has_trouble() {
             return true;
         }
         self.probed = Instant::now();
-        let is_back =
-            self.lost_piece.take_if(|(folder, name)| self.store.probe(folder, name) == Ok(true));
+        let is_back = self.term.health.is_lost_folder_back(&self.store) == Ok(true);
         let is_there = |piece| self.term.health.probe(&*self.store, piece) == Ok(true);
-        is_back.is_none() && self.oldest_piece.as_ref().is_none_or(is_there)
-    }
-
-    /// Removes old folders if that is due. Returns whether it has tried.
-    fn prune(&mut self) -> bool {
-        let (term, keep_us, time) =
-            (self.term, self.term.settings.archive_keep_us, self.term.time());
-        let is_old_at = |now_us: u64| {
-            keep_us > 0
-                && self.next_removal_us.is_some_and(|at| at <= now_us.saturating_sub(keep_us))
-        };
-        if !is_old_at(time.wall_us) {
-            if self.oldest_piece.is_some() {
-                term.health.note_prune_error(None);
-            }
-            return false;
-        }
-        if Instant::now() < self.prune_due {
-            return false;
-        }
-        let keep = Duration::from_micros(keep_us);
-        self.prune_due = Instant::now() + PRUNE_EVERY.min(keep);
-        if !is_old_at(time.ages_wall_us) {
-            info!(term.log, "old folders of the archive stay until the time of the clock is confirmed";
-                "confirmed_until" => words::time(time.ages_wall_us));
-            return false;
-        }
-        let pruned = archive::prune(&self.store, time.ages_wall_us.saturating_sub(keep_us));
-        match &pruned {
-            Ok(Some((folders, first))) => {
-                info!(term.log, "removed old folders of the archive";
-                    "folders" => folders, "begins_with" => words::point(*first));
-            }
-            Ok(None) => {}
-            Err(error) => {
-                warn!(term.log, "old folders of the archive are not removed"; "why" => %error);
-                self.prune_due = Instant::now() + self.pause(REVIEW_EVERY).min(keep);
-            }
-        }
-        term.health.note_prune_error(pruned.err().map(|error| error.to_string()));
-        true
+        !is_back && self.oldest_piece.as_ref().is_none_or(is_there)
     }
 }
 
