@@ -48,7 +48,7 @@ pub(crate) fn refused(error: impl std::fmt::Display) -> Failure {
 /// The failure of a request that may or may not have been carried out, or may still be.
 pub(crate) fn unknown(why: &str) -> Failure {
     Failure::Unknown(format!(
-        "{why}\nIt is unknown whether the request was carried out. See `packmaster ctl history` and `packmaster ctl \
-         status`."
+        "{why}\nIt is unknown whether the request was carried out, and it may still take effect later. Before you \
+         repeat it, see `packmaster ctl history` and `packmaster ctl status`."
     ))
 }

@@ -11,6 +11,7 @@ pub(crate) mod here;
 pub(crate) mod nearest;
 mod other_port;
 pub(crate) mod process;
+mod refusal_code;
 pub(crate) mod units;
 
 use std::collections::BTreeSet;
@@ -26,13 +27,13 @@ pub(crate) use greeting::{GreetingError, greet, hello};
 use packmaster_core::admin::history::History;
 use packmaster_core::admin::model::{STARTING, Status};
 use packmaster_core::admin::words::NodeRole;
-use packmaster_core::control::ELECTION_REFUSALS;
 use packmaster_proto::admin;
 use packmaster_proto::admin::admin_request::Verb;
-use packmaster_proto::admin::{AdminReply, AdminRequest, Outcome};
+use packmaster_proto::admin::{AdminReply, AdminRequest, Outcome, RefusalCode};
 use packmaster_server::security::{Credentials, Stream};
 use packmaster_server::system::lock;
 use packmaster_server::telemetry::parse_status;
+pub(crate) use refusal_code::refusal_code;
 use serde::de::DeserializeOwned;
 
 /// When one node has sent its status, the others have this much more time to send theirs.
@@ -155,15 +156,11 @@ impl Client {
     fn ask_patiently(&self, verb: Verb, changes: bool) -> Result<AdminReply, Failure> {
         let deadline = Instant::now() + self.timeout.min(ELECTION_MAX);
         loop {
-            match self.reply_to(verb.clone(), changes).and_then(accepted) {
-                Err(Failure::Refused(why))
-                    if ELECTION_REFUSALS.iter().any(|start| why.starts_with(start))
-                        && Instant::now() < deadline =>
-                {
-                    thread::sleep(ELECTION_POLL)
-                }
-                answer => return answer,
+            let reply = self.reply_to(verb.clone(), changes)?;
+            if refusal_code(&reply) != RefusalCode::Election || Instant::now() >= deadline {
+                return accepted(reply);
             }
+            thread::sleep(ELECTION_POLL);
         }
     }
 

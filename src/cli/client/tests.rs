@@ -157,12 +157,13 @@ fn an_interrupted_wait_for_a_reply_continues() {
     assert_eq!(frame::receive::<AdminReply>(&mut stream).unwrap(), reply);
 }
 
-/// A node that refuses the first `refusals` requests with this message.
-fn refusing(refusals: usize, why: String) -> FakeNode {
-    let asked = AtomicUsize::new(0);
+/// A node that refuses the first `refusals` requests with this code.
+fn refusing(refusals: usize, code: RefusalCode) -> FakeNode {
+    let requests = AtomicUsize::new(0);
     FakeNode::start(move |request| {
-        Some(if asked.fetch_add(1, Ordering::Relaxed) < refusals {
-            packmaster_core::admin::refusal(request.id, why.clone())
+        Some(if requests.fetch_add(1, Ordering::Relaxed) < refusals {
+            let refusal = packmaster_core::admin::refusal(request.id, "not now");
+            AdminReply { refusal_code: code.into(), ..refusal }
         } else {
             FakeNode::done(request.id, "accepted")
         })
@@ -173,20 +174,17 @@ fn refusing(refusals: usize, why: String) -> FakeNode {
 fn a_request_that_meets_an_election_waits_for_the_master() {
     let pack = || Verb::Pack(admin::Pack::default());
     for ask in [Client::change, Client::look] {
-        for start in ELECTION_REFUSALS {
-            let electing = refusing(1, format!("{start}; see the status"));
-            assert_eq!(ask(&client(&[&electing.address]), pack()).unwrap().message, "accepted");
-        }
+        let electing = refusing(1, RefusalCode::Election);
+        assert_eq!(ask(&client(&[&electing.address]), pack()).unwrap().message, "accepted");
 
-        let busy = refusing(1, "a restore is in progress".into());
+        let busy = refusing(1, RefusalCode::NoCode);
         assert!(matches!(ask(&client(&[&busy.address]), pack()), Err(Failure::Refused(_))));
     }
 }
 
 #[test]
 fn the_wait_for_a_master_ends_with_the_refusal() {
-    let [no_master, ..] = ELECTION_REFUSALS;
-    let node = refusing(usize::MAX, no_master.into());
+    let node = refusing(usize::MAX, RefusalCode::Election);
     let failure = client(&[&node.address]).change(Verb::Pack(admin::Pack::default())).unwrap_err();
-    assert!(matches!(&failure, Failure::Refused(why) if why == no_master), "{failure}");
+    assert!(matches!(&failure, Failure::Refused(why) if why == "not now"), "{failure}");
 }

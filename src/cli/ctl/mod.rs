@@ -329,6 +329,7 @@ mod tests {
         let unknown = accepted(reply(2)).unwrap_err();
         assert_eq!(unknown.code(), 4);
         assert!(unknown.to_string().contains("ctl history"), "the remedy is told");
+        assert!(unknown.to_string().contains("may still take effect"), "{unknown}");
         assert_eq!(accepted(reply(99)).unwrap_err().code(), 4, "an outcome of a later version");
         assert_eq!(Failure::Unreachable(String::new()).code(), 3);
     }

@@ -614,9 +614,7 @@ fn check_second_copy(view: &ControllerView<'_>) -> Result<(), Refusal> {
 /// Checks that a majority is in sync, and can pack its files.
 fn check_in_sync(view: &ControllerView<'_>) -> Result<(), Refusal> {
     let voters = view.state.voters();
-    let in_step =
-        |id: &&NodeId| view.is_alive(**id) && view.beat(**id).is_some_and(|beat| beat.in_step);
-    let healthy = voters.iter().filter(in_step).count();
+    let healthy = view.voters_in_sync();
     if healthy < majority(voters.len()) {
         return Err(format!(
             "{TOO_FEW_IN_SYNC}: only {healthy} of {}; `packmaster ctl status` shows why",

@@ -39,6 +39,13 @@ impl ControllerView<'_> {
         self.peer_status(id) == PeerLiveness::Alive && self.beat(id).is_some()
     }
 
+    /// The number of voters that answer and are in sync.
+    pub(crate) fn voters_in_sync(&self) -> usize {
+        let is_in_sync =
+            |id: &NodeId| self.is_alive(*id) && self.beat(*id).is_some_and(|beat| beat.in_step);
+        self.state.voters().into_iter().filter(is_in_sync).count()
+    }
+
     pub(super) fn links<'a>(&'a self) -> MemberConnectivity<impl Fn(NodeId) -> Option<&'a Beat>> {
         let silence_ms = self.timing.silence_ms;
         let beat = move |id| {

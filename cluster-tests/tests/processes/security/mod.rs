@@ -184,6 +184,16 @@ fn roles(cluster: &mut Cluster, certs: &Certificates) {
     let wanted = "vera has the role viewer, but promote needs the role operator";
     assert!(refused.stderr.contains(wanted), "{refused:?}");
     cluster.ctl(&["history"]).done();
+    let replicate = format!("replicate -s node:{} -d", cluster.nodes[0].peer);
+    for command in ["ctl backup", &replicate] {
+        let copy = cluster.dir().join("vera.durus");
+        let refused = cluster.type_line(&format!("packmaster {command} '{}'", copy.display()));
+        assert_eq!(refused.stderr.matches("needs the role operator").count(), 1, "{refused:?}");
+        assert!(
+            refused.code == Some(1) && !refused.stderr.contains("--allow-stale"),
+            "{refused:?}"
+        );
+    }
 
     cluster.certificate = Some(certs.issue(Role::Operator, "oskar"));
     cluster.ctl(&["promote", &slave]).done();

@@ -51,7 +51,7 @@ pub struct ClusterSource {
 pub struct NoSourceNodeError {
     /// For each node, its address and the cause.
     causes: Vec<String>,
-    /// A node has accepted the connection.
+    /// A node has accepted the connection, and has not refused the user's role.
     pub was_reached: bool,
     /// A node accepts no requests from here.
     pub was_turned_away: bool,
@@ -148,7 +148,6 @@ impl ClusterSource {
                     continue;
                 }
             };
-            no_node.was_reached = true;
             let hello = node.remote.hello();
             // One node may have several addresses.
             if !met.insert((hello.node, hello.boot)) {
@@ -156,13 +155,21 @@ impl ClusterSource {
             }
             self.learn(&address, hello);
             has_met_own |= self.origin.is_some() && origin_of(hello) == self.origin;
-            match node.list(&self.credentials, false) {
+            let listed = node.list(&self.credentials, false);
+            no_node.was_reached |= !node.remote.is_role_too_low();
+            match listed {
                 Ok(listing) if self.is_own(&listing) => return Ok((node, listing)),
                 Ok(listing) => {
                     no_node.causes.push(format!("{address}: belongs to another cluster"));
                     if self.given.contains(&address) {
                         other_database.get_or_insert((node, listing));
                     }
+                }
+                Err(error) if node.remote.is_role_too_low() => {
+                    no_node.was_turned_away = true;
+                    no_node.causes.push(error.to_string());
+                    // All nodes refuse a certificate with the same sentence.
+                    no_node.causes.dedup();
                 }
                 Err(error) => {
                     no_node.causes.push(error.to_string());

@@ -17,7 +17,7 @@ use packmaster_core::replica::{FileOffer, Provenance, Source, SourceError};
 use packmaster_core::types::Chain;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{
-    AdminReply, AdminRequest, HashFile, ListFiles, Outcome, ReadFile, WaitFiles,
+    AdminReply, AdminRequest, HashFile, ListFiles, Outcome, ReadFile, RefusalCode, WaitFiles,
 };
 use packmaster_proto::control::Hello;
 use packmaster_server::security::{Credentials, Stream};
@@ -108,6 +108,7 @@ pub struct RemoteSource {
     name: String,
     /// The hello that a node has sent.
     hello: Hello,
+    is_role_too_low: bool,
     count: u64,
     /// Reads that are not answered yet: number of the request, offset and length.
     under_way: VecDeque<(u64, u64, u32)>,
@@ -158,6 +159,7 @@ impl RemoteSource {
             line,
             name: name.to_owned(),
             hello: Hello::default(),
+            is_role_too_low: false,
             count: 0,
             under_way: VecDeque::new(),
             at: (0, 0),
@@ -175,6 +177,11 @@ impl RemoteSource {
     /// The hello that the node has sent.
     pub(super) fn hello(&self) -> &Hello {
         &self.hello
+    }
+
+    /// Whether the node has refused the last request because of the user's role.
+    pub(super) fn is_role_too_low(&self) -> bool {
+        self.is_role_too_low
     }
 
     /// The cluster as the node sees it.
@@ -204,6 +211,7 @@ impl RemoteSource {
         if reply.id != id {
             return Err(self.lost("answered a different request"));
         }
+        self.is_role_too_low = client::refusal_code(&reply) == RefusalCode::RoleTooLow;
         match reply.outcome() {
             Outcome::Done => Ok(reply),
             Outcome::Refused => Err(SourceError::Refused(reply.message)),

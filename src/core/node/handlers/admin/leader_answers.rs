@@ -40,6 +40,9 @@ pub(super) fn answer_as_leader(
         Some(Verb::Promote(promote)) if !promote.accept_loss => {
             return Some(ask_promote(promote, asked_by, seen, own, cx).map_err(Rejection::from));
         }
+        Some(Verb::Pack(pack)) => ask_pack(pack.verb(), asked_by, seen, own, cx),
+        Some(Verb::Restore(restore)) => restore::ask(restore, asked_by, seen, own, cx),
+        Some(Verb::Drain(drain)) => ask_drain(drain, asked_by, seen, own, cx),
         verb => ask_other(verb, &asked, asked_by, seen, own, cx).map_err(Rejection::from),
     };
     match decided {
@@ -55,7 +58,7 @@ pub(super) fn answer_as_leader(
     }
 }
 
-/// Plans the requests that need a Raft command and do not change the members.
+/// Plans the requests that need a Raft command, and whose refusals `ctl` never repeats.
 fn ask_other(
     verb: Option<Verb>,
     asked: &Asked,
@@ -68,14 +71,11 @@ fn ask_other(
         Some(Verb::Promote(promote)) if promote.accept_loss => {
             ask_accept_loss(&promote, asked_by, seen, own, cx)
         }
-        Some(Verb::Pack(pack)) => ask_pack(pack.verb(), asked_by, seen, own, cx),
-        Some(Verb::Restore(restore)) => restore::ask(restore, asked_by, seen, own, cx),
         Some(Verb::SetPause(pause)) => ask_pause(&pause, asked_by, seen, cx),
         Some(Verb::NoteHook(hook)) => {
             let ran = HookRan { node: asked.node, failed: hook.failed, text: hook.text, asked_by };
             Ok(AdminRequestPlan::For(CommandKind::HookRan(ran)))
         }
-        Some(Verb::Drain(drain)) => ask_drain(drain, asked_by, seen, own, cx),
         Some(Verb::SchedulePromote(promote)) => ask_schedule(promote, asked_by, seen, cx),
         Some(Verb::ConfigSet(set)) => ask_setting(set, asked_by, seen, cx),
         _ => Err(
@@ -143,10 +143,11 @@ fn ask_pack(
     seen: &Seen,
     own: &Beat,
     cx: &Context,
-) -> Result<AdminRequestPlan, Refusal> {
+) -> Result<AdminRequestPlan, Rejection> {
     match verb {
         PackVerb::Start => {
-            preflight(&consensus::view(own, cx))?;
+            let view = consensus::view(own, cx);
+            preflight(&view).map_err(|why| Rejection::by_preflight(why, &view))?;
             let current = cx.control.generation().ok_or("there is no generation yet")?;
             let generation = current.number.next().0;
             let after = seen.packs_changed;

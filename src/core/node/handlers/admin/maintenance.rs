@@ -5,6 +5,7 @@ use packmaster_proto::control::command::Kind;
 use packmaster_proto::control::{Beat, NodeDrain, NodePause, Pause, PromoteSchedule, Seen};
 
 use super::plan::{AdminRequestPlan, member_named, try_out};
+use super::rejection::Rejection;
 use crate::admin::maintenance::clock_time;
 use crate::control::Refusal;
 use crate::delays::IDLE_MS;
@@ -58,14 +59,14 @@ pub(super) fn ask_drain(
     seen: &Seen,
     own: &Beat,
     cx: &Context,
-) -> Result<AdminRequestPlan, Refusal> {
+) -> Result<AdminRequestPlan, Rejection> {
     let (node, drained) = (member_named(&drain.node, cx)?.id, !drain.undo);
     if drained == cx.control.maintenance().is_drained(node) {
         let state = if drained { "drained" } else { "in service" };
         return Ok(AdminRequestPlan::Already(format!("{} is {state} already", drain.node)));
     }
     if drained {
-        may_drain(&consensus::view(own, cx), node)?;
+        may_drain(&consensus::view(own, cx), node).map_err(Rejection::by_election)?;
     }
     let (reason, after) = (drain.reason, seen.pause_changed);
     Ok(AdminRequestPlan::For(Kind::NodeDrain(NodeDrain {

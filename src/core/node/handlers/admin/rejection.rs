@@ -1,28 +1,48 @@
-//! A refusal that also says whether the request is worth repeating. `ctl member` acts on that.
+//! A refusal that also says whether the request is worth repeating. `ctl` acts on that.
 
 use packmaster_proto::admin::admin_request::Verb;
-use packmaster_proto::admin::{AdminReply, AdminRequest, TryAgain};
+use packmaster_proto::admin::{AdminReply, AdminRequest, RefusalCode, TryAgain};
 use packmaster_proto::control::Seen;
 
 use super::reply;
 use crate::control::Refusal;
+use crate::failover::controller::ControllerView;
 use crate::node::state::Context;
+use crate::replication::quorum::majority;
 
 /// Why a request was refused, and whether it is worth repeating.
 pub(super) struct Rejection {
     why: Refusal,
     try_again: TryAgain,
+    code: RefusalCode,
 }
 
 impl Rejection {
     /// A rejection whose reason usually goes away by itself.
     pub(super) fn soon(why: impl Into<Refusal>) -> Rejection {
-        Rejection { why: why.into(), try_again: TryAgain::Soon }
+        Rejection { try_again: TryAgain::Soon, ..Rejection::from(why) }
     }
 
     /// A rejection because the node that the request names has not been heard from.
     pub(super) fn until_it_runs(why: String) -> Rejection {
-        Rejection { why: why.into(), try_again: TryAgain::WhenItRuns }
+        Rejection { try_again: TryAgain::WhenItRuns, ..Rejection::from(why) }
+    }
+
+    /// A rejection that an election can cause. `ctl` repeats the request for a moment.
+    pub(super) fn by_election(why: Refusal) -> Rejection {
+        Rejection { code: RefusalCode::Election, ..Rejection::from(why) }
+    }
+
+    /// The rejection of a pack or a restore by `preflight`.
+    pub(super) fn by_preflight(why: Refusal, view: &ControllerView<'_>) -> Rejection {
+        let state = view.state;
+        let is_otherwise_free = state.pack().is_none() && !state.paused();
+        let lacks_voters = view.voters_in_sync() < majority(state.voters().len());
+        if !state.is_open() || is_otherwise_free && lacks_voters {
+            Rejection::by_election(why)
+        } else {
+            why.into()
+        }
     }
 
     /// A rejection by the replicated state. A retry may help if a change of the members has overtaken the request,
@@ -39,7 +59,7 @@ impl Rejection {
 
 impl<T: Into<Refusal>> From<T> for Rejection {
     fn from(why: T) -> Rejection {
-        Rejection { why: why.into(), try_again: TryAgain::NoUse }
+        Rejection { why: why.into(), try_again: TryAgain::NoUse, code: RefusalCode::NoCode }
     }
 }
 
@@ -55,8 +75,10 @@ pub(super) fn answer(request: &AdminRequest, done: Result<String, Rejection>) ->
         Err(declined) if changes_members => declined.try_again,
         _ => TryAgain::NotStated,
     };
+    let code = done.as_ref().err().map_or(RefusalCode::NoCode, |declined| declined.code);
     AdminReply {
         try_again: try_again.into(),
+        refusal_code: code.into(),
         ..reply(request.id, done.map_err(|declined| declined.why))
     }
 }

@@ -5,7 +5,8 @@ use packmaster_proto::control::command::Kind as CommandKind;
 use packmaster_proto::control::{Beat, PackStart, RestoreStart, Seen};
 
 use super::plan::{AdminRequestPlan, try_out};
-use crate::control::{self, Refusal};
+use super::rejection::Rejection;
+use crate::control;
 use crate::failover::controller::preflight;
 use crate::node::state::{Context, consensus};
 
@@ -15,14 +16,14 @@ pub(super) fn ask(
     seen: &Seen,
     own: &Beat,
     cx: &Context,
-) -> Result<AdminRequestPlan, Refusal> {
+) -> Result<AdminRequestPlan, Rejection> {
     let view = consensus::view(own, cx);
     if cx.control.pack().is_some() && cx.control.restoring().is_none() {
         return Err("a pack is in progress. Cancel it with `packmaster ctl pack --cancel`, or wait for it with \
             `packmaster ctl pack --wait`, and then restore"
             .into());
     }
-    preflight(&view)?;
+    preflight(&view).map_err(|why| Rejection::by_preflight(why, &view))?;
     let beats = cx.control.members().filter_map(|member| view.beat(member.id));
     let mut proxies = beats.flat_map(|beat| &beat.report().proxies);
     if let Some(old) = proxies.find(|proxy| !proxy.knows_restores) {
@@ -42,5 +43,5 @@ pub(super) fn ask(
         &control::command(cx.control.epoch(), 0, cx.setup.id, kind.clone()),
         cx,
     )?;
-    try_out(kind, format!("the restore would create generation {generation}"), cx)
+    Ok(try_out(kind, format!("the restore would create generation {generation}"), cx)?)
 }

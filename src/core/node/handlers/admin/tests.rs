@@ -2,12 +2,13 @@ use std::sync::Arc;
 
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{
-    AdminReply, AdminRequest, Outcome, RemoveMember, SetPause, TryAgain,
+    AdminReply, AdminRequest, Outcome, Pack, PackVerb, RefusalCode, RemoveMember, Restore,
+    SetPause, TryAgain,
 };
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::control::{Beat, Seen};
 
-use super::{members, rejection};
+use super::{leader_answers, members, rejection};
 use crate::node::{Action, Input, testing};
 use crate::storage::mem::MemDisk;
 use crate::types::Now;
@@ -74,4 +75,27 @@ fn a_needed_voter_is_not_removed_during_an_election() {
 #[test]
 fn a_lost_voter_can_be_removed_during_an_election() {
     assert_eq!(remove_during_an_election("n3", &[2]).message, "accepted");
+}
+
+#[test]
+fn a_refusal_by_an_election_has_a_code() {
+    let mut node = testing::first_of_three(Arc::new(MemDisk::default()), at(0));
+    let generation = testing::own_generation(&node);
+    testing::elect_second(&mut node, 1, generation);
+    let mut code_of = |verb: Verb| {
+        let request = AdminRequest { verb: Some(verb), ..Default::default() };
+        let done = leader_answers::answer_as_leader(
+            Default::default(),
+            request.clone(),
+            &Seen::default(),
+            &Beat::default(),
+            &mut node.cx,
+        );
+        let reply = rejection::answer(&request, done.expect("nothing is proposed"));
+        assert_eq!(reply.outcome(), Outcome::Refused);
+        reply.refusal_code()
+    };
+    assert_eq!(code_of(Verb::Pack(Pack { verb: PackVerb::Start.into() })), RefusalCode::Election);
+    assert_eq!(code_of(Verb::Restore(Restore::default())), RefusalCode::Election);
+    assert_eq!(code_of(Verb::Pack(Pack { verb: PackVerb::Cancel.into() })), RefusalCode::NoCode);
 }

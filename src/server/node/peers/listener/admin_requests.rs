@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use packmaster_core::admin::dispatch::{AdminHandlerKind, handler_of, make_printable};
-use packmaster_proto::admin::{AdminReply, AdminRequest, Outcome};
+use packmaster_core::admin::refusal;
+use packmaster_proto::admin::{AdminReply, AdminRequest, RefusalCode};
 use slog::info;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
@@ -47,8 +48,8 @@ pub(in crate::node) async fn answer_admin(
             Some(message) => {
                 info!(port.log, "refused a request for lack of permission";
                     "asked_by" => request.asked_by, "why" => &message);
-                let (id, outcome) = (request.id, Outcome::Refused.into());
-                AdminReply { id, outcome, message, ..AdminReply::default() }
+                let refusal_code = RefusalCode::RoleTooLow.into();
+                AdminReply { refusal_code, ..refusal(request.id, message) }
             }
         };
         frame::send(frames.stream(), &reply).await.map_err(FrameError::Io)?;
