@@ -15,7 +15,7 @@ use serde_json::json;
 use super::CtlOutput;
 use super::restore::plan::ask_any;
 use crate::client::{Client, Failure};
-use crate::tools::moments::time_us;
+use crate::tools::moments::{PastTime, start_time};
 use crate::tools::try_print;
 
 const FOLLOW_EVERY: Duration = Duration::from_millis(500);
@@ -32,8 +32,8 @@ pub struct Args {
         conflicts_with_all = ["since", "follow"])]
     explain: Option<u64>,
     /// Start at this time: 2h ago, or "2026-12-19 14:00" (UTC)
-    #[arg(long, value_name = "T", value_parser = time_us)]
-    since: Option<u64>,
+    #[arg(long, value_name = "T", value_parser = start_time)]
+    since: Option<PastTime>,
     /// Print a line for each decision, also new ones, until interrupted; as JSON, one object in each line
     #[arg(long)]
     follow: bool,
@@ -47,12 +47,13 @@ pub(super) fn run(
     args: &Args,
     output: OutputFormat,
 ) -> Result<CtlOutput, Failure> {
+    let since_us = args.since.map(|since| since.by_cluster_clock(client));
     if args.commits {
-        return commits(client, args.since.unwrap_or(0));
+        return commits(client, since_us.unwrap_or(0));
     }
     let mut history = client.history(args.explain.unwrap_or(0))?;
     let newest = history.decisions.last().map_or(0, |decision| decision.number);
-    if let Some(since) = args.since.map(|us| UNIX_EPOCH + Duration::from_micros(us)) {
+    if let Some(since) = since_us.map(|us| UNIX_EPOCH + Duration::from_micros(us)) {
         // Raft leaders have different clocks, so times may be out of order. All decisions after the first match count.
         let older =
             history.decisions.iter().take_while(|decision| time_of(decision) < Some(since)).count();

@@ -7,10 +7,14 @@ use packmaster_core::parse::{TimeDirection, moment_us};
 use packmaster_server::errln;
 use packmaster_server::system::wall_us;
 
+use crate::client::Client;
+
+/// A smaller difference between this host's clock and the cluster's is not corrected.
+const CLOCKS_APART_US_MAX: u64 = 1_000_000;
+
 /// Microseconds since 1970-01-01 UTC. A duration counts back from now.
 pub fn time_us(text: &str) -> Result<u64> {
-    let now = wall_us();
-    Ok(repeated(text, moment_us(text, now, TimeDirection::Past)?, now))
+    Ok(start_time(text)?.time_us)
 }
 
 /// A point in time in the past, parsed from the command line.
@@ -19,6 +23,38 @@ pub(crate) struct PastTime {
     pub time_us: u64,
     /// The time was given as a duration, and counted back from this host's clock.
     pub is_relative: bool,
+}
+
+impl PastTime {
+    /// The time by the cluster's clock, which dates decisions and commits. Only a relative time is corrected.
+    pub(crate) fn by_cluster_clock(self, client: &Client) -> u64 {
+        if !self.is_relative {
+            return self.time_us;
+        }
+        let before_us = wall_us();
+        // The command itself reports a cluster that does not answer.
+        let Some(cluster_us) = client.cluster_time_us() else { return self.time_us };
+        // The node has read its clock at some time during the request.
+        let own_us = cluster_us.max(before_us).min(wall_us());
+        if own_us.abs_diff(cluster_us) <= CLOCKS_APART_US_MAX {
+            return self.time_us;
+        }
+        let corrected_us = self.time_us.saturating_add(cluster_us).saturating_sub(own_us);
+        errln!(
+            "this host's clock differs from the cluster's by {}; by the cluster's clock, that time is {}",
+            seconds(own_us.abs_diff(cluster_us) / 1000),
+            written(corrected_us)
+        );
+        corrected_us
+    }
+}
+
+/// Like `time_us`, but remembers whether the time is relative.
+pub(crate) fn start_time(text: &str) -> Result<PastTime> {
+    let now = wall_us();
+    let time = moment_us(text, now, TimeDirection::Past)?;
+    let is_relative = moment_us(text, now + 1, TimeDirection::Past)? != time;
+    Ok(PastTime { time_us: repeated(text, time, now), is_relative })
 }
 
 /// Like `time_us`, for the time of an earlier state. Rejects a future time, whose state is not known yet.
@@ -32,8 +68,7 @@ pub(crate) fn past_time(text: &str) -> Result<PastTime> {
             written(now)
         );
     }
-    let is_relative = moment_us(text, now + 1, TimeDirection::Past)? != time;
-    Ok(PastTime { time_us: repeated(text, time, now), is_relative })
+    start_time(text)
 }
 
 /// Like `time_us`, but a duration counts forward from now. Never returns 0.
@@ -55,7 +90,32 @@ fn written(time_us: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use packmaster_proto::admin::{AdminReply, ClusterTime};
+    use prost::Message;
+
     use super::*;
+    use crate::client::fake_node::FakeNode;
+
+    #[test]
+    fn a_relative_time_counts_back_from_the_clock_of_the_cluster() {
+        const DAY_US: u64 = 86_400_000_000;
+        for cluster_us in [wall_us() - 10 * DAY_US, wall_us() + 10 * DAY_US] {
+            let node = FakeNode::start(move |request| {
+                let time = ClusterTime { wall_us: cluster_us, ..ClusterTime::default() };
+                Some(AdminReply {
+                    data: time.encode_to_vec().into(),
+                    ..FakeNode::done(request.id, "")
+                })
+            });
+            let client = Client::new(vec![node.address.clone()], Duration::from_secs(30));
+            let since_us = start_time("2days").unwrap().by_cluster_clock(&client);
+            assert!(since_us.abs_diff(cluster_us - 2 * DAY_US) < DAY_US / 24);
+            let date = start_time("2020-01-01").unwrap();
+            assert_eq!(date.by_cluster_clock(&client), date.time_us);
+        }
+    }
 
     #[test]
     fn an_earlier_state_cannot_be_in_the_future() {
