@@ -111,7 +111,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
         confirm()?;
     }
     let known = client.status()?.decisions;
-    interrupt.leftovers().is_requested = true;
+    interrupt.leftovers().command_reports = true;
     client
         .change(Verb::Restore(Restore { source: Some(planned.source()), ..Restore::default() }))?;
     let (text, generation) =

@@ -1,7 +1,8 @@
 //! What Ctrl-C does to `ctl restore`.
 //!
 //! Until the restore is requested, the command may be blocked anywhere: in a download, or at the prompt. So a thread
-//! cleans up and exits the process. After the request, the command itself cancels the restore.
+//! cleans up and exits the process. After the request, the command itself cancels the restore. Only one of the two
+//! reports the outcome.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,8 +24,8 @@ pub(super) struct PendingRestoreCleanup {
     pub scratch: Option<PathBuf>,
     /// A node, and the id of the file that it was sent.
     pub upload: Option<(Client, u64)>,
-    /// The cluster was asked to restore, so the outcome is not known here.
-    pub is_requested: bool,
+    /// The command itself reports the outcome: it has asked the cluster to restore, or has ended.
+    pub command_reports: bool,
 }
 
 impl PendingRestoreCleanup {
@@ -62,7 +63,7 @@ impl InterruptGuard {
                 std::thread::sleep(POLL / 5);
             }
             let mut leftovers = lock(&leftovers);
-            if !leftovers.is_requested {
+            if !leftovers.command_reports {
                 leftovers.remove();
                 errln!(
                     "packmaster ctl: interrupted; the restore is cancelled, and nothing was restored"
@@ -82,7 +83,7 @@ impl InterruptGuard {
     pub fn leftovers(&self) -> MutexGuard<'_, PendingRestoreCleanup> {
         loop {
             let leftovers = lock(&self.leftovers);
-            if leftovers.is_requested || !self.is_signalled() {
+            if leftovers.command_reports || !self.is_signalled() {
                 return leftovers;
             }
             drop(leftovers);
@@ -93,6 +94,8 @@ impl InterruptGuard {
 
 impl Drop for InterruptGuard {
     fn drop(&mut self) {
-        lock(&self.leftovers).remove();
+        let mut leftovers = self.leftovers();
+        leftovers.command_reports = true;
+        leftovers.remove();
     }
 }
