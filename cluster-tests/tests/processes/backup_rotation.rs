@@ -1,8 +1,11 @@
 //! `ctl backup DIR --keep N` counts and removes only backups of this database that it has named itself.
 
 use std::fs::{self, File};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::Stdio;
+use std::sync::mpsc;
+use std::{io, thread};
 
 use cluster_tests::cluster::{Builder, Cluster};
 use serde_json::{Value, json};
@@ -107,6 +110,58 @@ fn backups_at_the_same_time_all_succeed_and_leave_one() {
     let left = names(&dir);
     assert!(!left.is_empty() && left.iter().all(|name| name.ends_with(".durus")), "{left:?}");
     assert_eq!(backup(&cluster, &dir, "--keep 1")["removed"], json!(left));
+    cluster.finish();
+}
+
+/// Runs `backup --keep 1`, and calls `meanwhile` between the end of its copy and its rotation. At that point, the
+/// command opens another connection to the node, which a relay holds back.
+fn backup_with_a_pause(cluster: &Cluster, dir: &Path, meanwhile: impl FnOnce()) -> Option<i32> {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let relay = listener.local_addr().unwrap();
+    let node = cluster.nodes[0].peer;
+    let (pause, paused) = mpsc::channel();
+    let (resume, resumed) = mpsc::channel::<()>();
+    let watched = dir.to_owned();
+    thread::spawn(move || {
+        for near in listener.incoming().flatten() {
+            if names(&watched).iter().any(|name| name.ends_with(".durus")) {
+                let _ = pause.send(());
+                let _ = resumed.recv();
+            }
+            let far = TcpStream::connect(node).unwrap();
+            for (mut from, mut to) in
+                [(near.try_clone().unwrap(), far.try_clone().unwrap()), (far, near)]
+            {
+                thread::spawn(move || {
+                    let _ = io::copy(&mut from, &mut to);
+                    let _ = to.shutdown(Shutdown::Write);
+                });
+            }
+        }
+    });
+    let line = format!("packmaster ctl backup . --keep 1 --node {relay} --timeout 5m");
+    let mut held = cluster.shell(&line).current_dir(dir).stdout(Stdio::null()).spawn().unwrap();
+    cluster.wait_for("the end of the copy", 60, |_| paused.try_recv().ok());
+    meanwhile();
+    drop(resume);
+    held.wait().unwrap().code()
+}
+
+#[test]
+fn a_backup_that_is_gone_before_its_rotation_succeeds_only_if_a_later_one_has_replaced_it() {
+    let cluster = Builder::default().nodes(1).start();
+    commit(&cluster, 1, 10);
+    let dir = directory(&cluster, "replaced");
+    let replace = || {
+        let first = names(&dir);
+        assert_eq!(backup(&cluster, &dir, "--keep 1")["removed"], json!(first));
+    };
+    assert_eq!(backup_with_a_pause(&cluster, &dir, replace), Some(0));
+    assert_eq!(names(&dir).len(), 1);
+
+    let dir = directory(&cluster, "emptied");
+    let remove = || fs::remove_file(dir.join(&names(&dir)[0])).unwrap();
+    assert_eq!(backup_with_a_pause(&cluster, &dir, remove), Some(1));
     cluster.finish();
 }
 

@@ -204,25 +204,15 @@ fn to_directory(
     }
     let lineage = LineageChecker::new(transfer.source(), &copied.plan, &noted.restores);
     let rotated = rotation::rotate(dir, &before, &file, keep, &lineage);
+    if rotated.is_err()
+        && let Some(later) = rotation::successor(dir, &file, &copied)
+    {
+        answer.text += &format!("\na later backup has already replaced it: {later}");
+        return Ok(answer);
+    }
     let rotated =
         rotated.map_err(|why| refused(format!("{} is complete, but {why}", file.display())))?;
-    answer.add("removed", "removed", &rotated.removed);
-    answer.add(
-        "unproved",
-        "left alone, since nothing proves them to be earlier states of this database",
-        &rotated.unproved,
-    );
-    answer.add(
-        "discarded",
-        "left alone, since they have commits that a restore has discarded",
-        &rotated.discarded,
-    );
-    answer.add("misdated", "left alone, since a wrong clock has dated them", &rotated.misdated);
-    answer.add(
-        "incomplete",
-        "left alone, since they are unreadable or incomplete",
-        &rotated.incomplete,
-    );
+    answer.add_rotation(&rotated);
     Ok(answer)
 }
 
@@ -283,6 +273,26 @@ fn stale_warning(copied: &VerifiedCopy) -> Option<String> {
 }
 
 impl CtlOutput {
+    fn add_rotation(&mut self, rotated: &rotation::RotationResult) {
+        self.add("removed", "removed", &rotated.removed);
+        self.add(
+            "unproved",
+            "left alone, since nothing proves them to be earlier states of this database",
+            &rotated.unproved,
+        );
+        self.add(
+            "discarded",
+            "left alone, since they have commits that a restore has discarded",
+            &rotated.discarded,
+        );
+        self.add("misdated", "left alone, since a wrong clock has dated them", &rotated.misdated);
+        self.add(
+            "incomplete",
+            "left alone, since they are unreadable or incomplete",
+            &rotated.incomplete,
+        );
+    }
+
     /// Adds names of files as a field of the JSON, and as a line of the text if there are any.
     fn add(&mut self, field: &str, label: &str, names: &[String]) {
         self.json[field] = json!(names);

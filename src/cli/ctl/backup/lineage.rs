@@ -39,6 +39,10 @@ impl Backup {
         Some(Backup { last, name: file.name().to_owned(), path: path.to_owned() })
     }
 
+    pub fn seq(&self) -> Seq {
+        self.last.seq
+    }
+
     fn begins_with(&self, other: &Backup) -> bool {
         open_read_only(&self.path).ok().and_then(|file| last_of(&*file, other.last.len))
             == Some(other.last)

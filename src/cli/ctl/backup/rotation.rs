@@ -15,7 +15,7 @@ use super::lineage::{Backup, LineageChecker};
 use super::name::{BackupFreshness, BackupNameKind, day_of, recognise};
 use super::part;
 use super::retention::Retention;
-use super::transfer::TransferPlan;
+use super::transfer::{TransferPlan, VerifiedCopy};
 use crate::client::{Failure, refused};
 
 /// The names of the files that a rotation has removed, and of those that it has left alone, by reason.
@@ -92,6 +92,22 @@ pub(super) fn clear_unfinished(
         }
     }
     cleared
+}
+
+/// If the backup `own` is gone: the name of a backup with the same or a later state. A run that begins after `own` is
+/// complete may finish first, and remove `own` as its predecessor.
+pub(super) fn successor(dir: &Path, own: &Path, copied: &VerifiedCopy) -> Option<String> {
+    /// The successor may itself be replaced between the listing and the read.
+    const LISTINGS: usize = 3;
+    if own.exists() {
+        return None;
+    }
+    let is_successor = |name: &String| {
+        let kind = recognise(name, copied.plan.provenance.origin);
+        matches!(kind, Some(BackupNameKind::Own(BackupFreshness::Current)))
+            && Backup::open(&dir.join(name)).is_some_and(|backup| backup.seq() >= copied.seq)
+    };
+    (0..LISTINGS).find_map(|_| files_in(dir).ok()?.into_iter().rfind(is_successor))
 }
 
 /// Removes the backups listed in `before` that `keep` does not retain. `new` always stays, and must be durable.
