@@ -252,3 +252,26 @@ fn running_nodes_need_no_rescue() {
     });
     cluster.finish();
 }
+
+#[test]
+fn the_directory_of_a_removed_member_is_neither_suggested_nor_accepted() {
+    let mut cluster = Cluster::steady();
+    let master = cluster.master();
+    let removed = (master + 1) % 3;
+    add(cluster.nodes[master].durus, 1);
+    let name = cluster.nodes[removed].name.clone();
+    cluster.ctl(&["member", "remove", &name, "--force", "--reason", "test"]).done();
+    cluster.wait_ended(removed, 60);
+    cluster.running().into_iter().for_each(|node| cluster.kill(node));
+    // The node may have heard of its removal before its Raft log had it. A node of `join` then writes this marker.
+    let data = &cluster.nodes[removed].data;
+    fs::write(data.join("removed"), "").unwrap();
+
+    assert!(show(&cluster, &[data])["next"].is_null());
+    let both = show(&cluster, &[data, &cluster.nodes[master].data]);
+    assert_eq!(both["best"], cluster.nodes[master].name.as_str(), "{both:#}");
+    let refused =
+        cluster.ctl(&["rescue", "apply", data.to_str().unwrap(), "--accept-loss", "unknown"]);
+    assert!(refused.code == Some(1) && refused.stderr.contains("was removed"), "{refused:?}");
+    assert!(!data.join("rescue").exists());
+}

@@ -22,6 +22,10 @@ use serde_json::json;
 use super::CtlOutput;
 use crate::client::{Client, Failure, refused};
 
+/// What to do instead of a rescue from a removed node.
+const INSTEAD_OF_REMOVED: &str = "Use the directory of a remaining member, the archive or a backup. If this is the \
+    last copy, create a new cluster from a copy of its current.durus: see guides/trouble.md#begin-again-from-a-copy";
+
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Verb {
     /// Show what each remaining node has, which node has the most data, and what may be lost
@@ -73,23 +77,21 @@ fn show(found: &SearchResult) -> Result<CtlOutput, Failure> {
         let _ = write!(text, "\n{name} is running, but cannot be asked: {why}");
     }
     let (mut loss, mut next) = (serde_json::Value::Null, None);
-    let best = remains.best();
+    let best = remains.best_member();
     let tip = best.and_then(|best| best.tip).unwrap_or_default();
-    for survivor in &remains.survivors {
-        for (name, to) in survivor.orphans.iter().filter(|(_, to)| *to > tip.seq) {
-            let _ = write!(
-                text,
-                "\n{} has transactions up to seq {to} in {name}, which were cut off",
-                survivor.name
-            );
-        }
-    }
+    text += &orphans_after(remains, tip.seq);
     match best {
         _ if remains.works().is_some() => {
             text += "\nThe cluster has a master: no rescue is needed.";
         }
         _ if remains.is_majority() => {
             text += "\nThese nodes are a majority: the cluster continues when they are running. No rescue is needed.";
+        }
+        None if remains.best().is_some() => {
+            let _ = write!(
+                text,
+                "\nOnly a node that was removed from the cluster has data. {INSTEAD_OF_REMOVED}"
+            );
         }
         None => {
             text += "\n\
@@ -125,6 +127,21 @@ fn show(found: &SearchResult) -> Result<CtlOutput, Failure> {
     Ok(CtlOutput { text, json, code: 0 })
 }
 
+/// A line for each orphan file with transactions after `seq`.
+fn orphans_after(remains: &Survivors, seq: Seq) -> String {
+    let mut text = String::new();
+    for survivor in &remains.survivors {
+        for (name, to) in survivor.orphans.iter().filter(|(_, to)| *to > seq) {
+            let _ = write!(
+                text,
+                "\n{} has transactions up to seq {to} in {name}, which were cut off",
+                survivor.name
+            );
+        }
+    }
+    text
+}
+
 fn command(remains: &Survivors, chosen: &Survivor, loss: &MissingData) -> String {
     let dir = match &chosen.is {
         SurvivorRunState::Stopped(_) => chosen.place.clone(),
@@ -146,6 +163,7 @@ fn table(remains: &Survivors) -> String {
     for survivor in &remains.survivors {
         let tip = survivor.tip.unwrap_or_default();
         let state = match (&survivor.is, survivor.troubles.is_empty()) {
+            _ if survivor.is_removed() => "removed from the cluster".to_owned(),
             (_, false) => survivor.troubles.join("; "),
             _ if survivor.is_witness() && survivor.tip.is_none() => {
                 "witness, without data".to_owned()
@@ -195,6 +213,12 @@ fn apply(
         )));
     }
     remains.check_given_up()?;
+    if chosen.is_removed() {
+        return Err(Failure::Refused(format!(
+            "the node in {} was removed from its cluster, so it lacks all later commits. {INSTEAD_OF_REMOVED}",
+            chosen.place
+        )));
+    }
     let Some(shelf) = shelf else {
         return Err(Failure::Refused(format!(
             "{} has no usable data file: {}",

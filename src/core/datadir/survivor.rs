@@ -74,6 +74,8 @@ pub struct StoppedNodeFiles {
     pub state: Option<State>,
     /// The rescue was decided, and the node was not started since.
     pub is_decided: bool,
+    /// The node was removed from its cluster, so the cluster has continued without it.
+    pub is_removed: bool,
 }
 
 /// What a survivor knows of its cluster.
@@ -105,6 +107,11 @@ impl Survivor {
     /// Whether the node is a witness, which keeps no data.
     pub fn is_witness(&self) -> bool {
         self.cluster.as_ref().is_some_and(|known| known.witnesses.contains(&self.name))
+    }
+
+    /// Whether this is the directory of a node that was removed from its cluster.
+    pub fn is_removed(&self) -> bool {
+        self.directory().is_some_and(|files| files.is_removed)
     }
 
     /// The node's data directory; None if the node is running.
@@ -204,6 +211,7 @@ fn read(place: &str, disk: &dyn Disk) -> Result<Survivor, RescueRefusal> {
     }
     let tip = shelf.as_ref().map(Shelf::tip);
     let own = node.and_then(|node| state.as_ref()?.member(node));
+    let is_removed = state.as_ref().zip(node).is_some_and(|(state, node)| was_removed(state, node));
     let epochs = [state.as_ref().map(State::epoch), promised, tip.map(|tip| tip.epoch)];
     Ok(Survivor {
         place: place.to_owned(),
@@ -222,8 +230,19 @@ fn read(place: &str, disk: &dyn Disk) -> Result<Survivor, RescueRefusal> {
             shelf,
             state,
             is_decided,
+            is_removed,
         })),
     })
+}
+
+/// A leaving node exits as soon as it has no vote, so it may not store the last step of its removal.
+fn was_removed(state: &State, node: NodeId) -> bool {
+    if state.member(node).is_none() {
+        return !state.may_be_newer(node);
+    }
+    state.is_leaving(node)
+        && !state.raft_voters().contains(&node)
+        && !state.voters().contains(&node)
 }
 
 fn orphans(disk: &dyn Disk) -> Result<Vec<(String, Seq)>, DiskError> {

@@ -79,6 +79,12 @@ impl Survivors {
         usable.rev().max_by_key(|node| node.tip.map(|tip| tip.order()))
     }
 
+    /// Like `best`, but leaves out the nodes that were removed from the cluster.
+    pub fn best_member(&self) -> Option<&Survivor> {
+        let usable = self.survivors.iter().filter(|node| node.tip.is_some() && !node.is_removed());
+        usable.rev().max_by_key(|node| node.tip.map(|tip| tip.order()))
+    }
+
     /// What is lost if the cluster continues with `chosen`.
     pub fn loss(&self, chosen: &Survivor, tip: Tip) -> Result<MissingData, RescueRefusal> {
         let others = || self.survivors.iter().filter(|node| node.place != chosen.place);

@@ -8,10 +8,11 @@ use std::fmt::Write;
 use std::path::Path;
 
 use packmaster_core::datadir::survivor;
-use packmaster_core::datadir::survivor::{RescueRefusal, Survivor};
+use packmaster_core::datadir::survivor::{RescueRefusal, Survivor, SurvivorRunState};
 use packmaster_core::datadir::survivors::Survivors;
 use packmaster_server::config::host_and_port;
 use packmaster_server::disk::posix::{DirLock, PosixDisk};
+use packmaster_server::enrolment::home::EnrolmentDirectory;
 
 use crate::client::{Client, Failure, StatusRequestError};
 
@@ -95,7 +96,13 @@ impl SearchResult {
             ))
         })?);
         }
-        self.remains.survivors.push(Survivor::on_disk(place, &PosixDisk::read_only(dir))?);
+        let mut survivor = Survivor::on_disk(place, &PosixDisk::read_only(dir))?;
+        // A node that was down during its removal learns of it from another node, and not through its Raft log.
+        if let SurvivorRunState::Stopped(files) = &mut survivor.is {
+            files.is_removed |=
+                EnrolmentDirectory::new(dir).is_ok_and(|home| home.removal_notice().is_some());
+        }
+        self.remains.survivors.push(survivor);
         Ok(())
     }
 
