@@ -273,6 +273,22 @@ fn a_draining_proxy_frees_its_address_keeps_its_clients_and_then_leaves_the_clus
 }
 
 #[test]
+fn a_proxy_leaves_the_cluster_although_a_client_never_finishes_its_commit() {
+    let cluster = Builder::default().nodes(1).start();
+    let mut proxy = Proxy::start(&cluster, &["--set", "drain=0s"]);
+    let mut stuck = fill(proxy.address);
+    stuck.send(b"C").unwrap();
+    assert_eq!(stuck.receive().unwrap(), [0; 4]);
+    proxy.signal(Signal::TERM);
+    assert!(
+        cluster.wait_for("the proxy to end", 60, |_| proxy.child.try_wait().unwrap()).success()
+    );
+    let none = json!({"connected": [], "silent": 0});
+    wait_until(&cluster, "a status without proxies", || proxies(&cluster) == none);
+    cluster.finish();
+}
+
+#[test]
 fn a_reload_changes_program_and_configuration_and_keeps_every_session() {
     let cluster = Builder::default().nodes(1).start();
     let [program, newer, config] =

@@ -105,6 +105,8 @@ pub struct Proxy {
     pinged: RetryTimer,
     check_due_us: u64,
     stage: ProxyLifecycle,
+    /// See [`Proxy::insist_on_leaving`].
+    insists_on_leaving: bool,
     hold: Option<handover::HeldInputs>,
     /// Clients of the previous process that are not announced yet, with their input. No node is followed until all are.
     inherited: BTreeMap<ConnId, Vec<u8>>,
@@ -175,6 +177,7 @@ impl Proxy {
             pinged: RetryTimer::default(),
             check_due_us: 0,
             stage: ProxyLifecycle::Serving,
+            insists_on_leaving: false,
             hold: None,
             inherited: BTreeMap::new(),
             setup,
@@ -191,6 +194,12 @@ impl Proxy {
     /// [`Proxy::set_boot_time_us`] must then be called before each step.
     pub fn allow_local_reads(&mut self, max_staleness_us: u64) {
         self.local_reads = StalenessTracker::new(max_staleness_us);
+    }
+
+    /// Makes a stopping proxy try to leave the cluster also if its node has no master at that moment, or if a client
+    /// does not finish its command. The proxy may then need `STOP_PATIENCE_MS` longer to exit.
+    pub fn insist_on_leaving(&mut self) {
+        self.insists_on_leaving = true;
     }
 
     /// Sets the present time on a monotonic clock that also runs while the host is suspended.
@@ -408,8 +417,15 @@ impl Proxy {
                         sessions.send_away(&CloseReason::ProxyStops, actions)
                     });
                 }
+                if self.insists_on_leaving && over_ms >= Some(STOP_PATIENCE_MS) {
+                    self.with_view(None, |sessions, _, _, actions| {
+                        sessions.end_all(&CloseReason::ProxyStops, actions)
+                    });
+                }
+                let may_reach_master = self.nodes.is_fit(self.now)
+                    || self.insists_on_leaving && !self.nodes.links().is_empty();
                 if self.enrollment.index == 0
-                    || self.enrollment.sessions.is_empty() && !self.nodes.is_fit(self.now)
+                    || self.enrollment.sessions.is_empty() && !may_reach_master
                 {
                     self.end("asked to stop");
                 } else if self.enrollment.sessions.is_empty() {
@@ -431,3 +447,6 @@ impl Proxy {
         self.out.push(Action::Exit { reason: reason.to_owned(), failed: false });
     }
 }
+
+#[cfg(test)]
+mod stop_tests;

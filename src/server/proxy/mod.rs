@@ -10,6 +10,7 @@ mod handover;
 mod join;
 mod members;
 mod monitor;
+mod search;
 mod server;
 mod signals;
 mod status;

@@ -272,6 +272,7 @@ fn core(
             Proxy::restore(setup, &inherited.sessions)?
         }
     };
+    proxy.insist_on_leaving();
     if let Some(max_staleness) = config.max_staleness {
         info!(log, "local reads are on: clients may see commits made elsewhere with a delay";
             "max_staleness" => %humantime::format_duration(max_staleness));

@@ -1,9 +1,7 @@
-//! `packmaster proxy status` and `reload`. They find the proxies of this host by their sockets.
+//! `packmaster proxy status` and `reload`.
 
-use std::collections::BTreeSet;
-use std::io::{self, BufRead, BufReader, Read, Write};
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::net::{SocketAddr, UnixStream};
+use std::io::{self, Read, Write};
+use std::os::unix::net::UnixStream;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -13,16 +11,15 @@ use packmaster_core::admin::shell::{printable, quoted};
 use packmaster_core::admin::wrap;
 use packmaster_core::proxy::{CacheStatus, NO_MAJORITY, NodeStatus};
 
-use super::monitor::{ProxyStatusReport, RELOAD, SOCKET_PREFIX};
+use super::monitor::{ProxyStatusReport, RELOAD};
+use super::search::{ANSWER_BYTES_MAX, find, report_of};
 use crate::config::OutputFormat;
 use crate::errln;
 use crate::terminal::EscapingWriter;
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 const RELOADED_WITHIN: Duration = Duration::from_secs(20);
 /// How long a reloaded proxy gets to become ready if it was not before.
 const READY_WITHIN: Duration = Duration::from_secs(2);
-const ANSWER_BYTES_MAX: u64 = 1 << 20;
 
 pub fn run(address: Option<&str>, output: OutputFormat) -> ExitCode {
     let (found, errors) = find(address);
@@ -105,72 +102,14 @@ fn reload_one(
     while began.elapsed() < RELOADED_WITHIN {
         std::thread::sleep(Duration::from_millis(20));
         let is_done = |report: &ProxyStatusReport| {
-            report.pid == pid
-                && (report.status.ready || !was_ready && began.elapsed() >= READY_WITHIN)
+            report.status.ready || !was_ready && began.elapsed() >= READY_WITHIN
         };
-        if let Some(report) = sockets().flat_map(|socket| ask(&socket)).find(is_done) {
+        if let Some(report) = report_of(pid).filter(is_done) {
             return Ok(report);
         }
     }
     Err("has started the new program, but is not ready: see `packmaster proxy status` and its log"
         .into())
-}
-
-fn sockets() -> impl Iterator<Item = UnixStream> {
-    let all = std::fs::read("/proc/self/net/unix").unwrap_or_default();
-    let all = String::from_utf8_lossy(&all);
-    let names = all
-        .lines()
-        .filter_map(|line| Some(line.rsplit_once(" @")?.1))
-        .filter(|name| name.starts_with(SOCKET_PREFIX));
-    // A proxy may have ended since the list was read.
-    BTreeSet::from_iter(names.map(str::to_owned))
-        .into_iter()
-        .flat_map(|name| UnixStream::connect_addr(&SocketAddr::from_abstract_name(name)?))
-}
-
-/// The proxies that listen on this address or on any, and why others may be missing.
-fn find(address: Option<&str>) -> (Vec<(ProxyStatusReport, UnixStream)>, Vec<String>) {
-    let (mut found, mut errors) = (Vec::new(), Vec::new());
-    for stream in sockets() {
-        match ask(&stream) {
-            Ok(report) => found.push((report, stream)),
-            Err(why) => errors.push(why),
-        }
-    }
-    if let Some(address) = address {
-        found.retain(|(report, _)| {
-            report
-                .listeners
-                .iter()
-                .any(|own| own == address || own.ends_with(&format!("({address})")))
-        });
-        errors.retain(|_| found.is_empty());
-    }
-    if found.is_empty() && errors.is_empty() {
-        let place = address.map_or("runs on this host".to_owned(), |address| {
-            format!("of this host listens on {address}")
-        });
-        errors.push(format!(
-            "no proxy {place}. A proxy with a systemd socket starts when its first client connects. To start a proxy, \
-             see: packmaster proxy --help"
-        ));
-    }
-    found.sort_by_key(|(report, _)| report.pid);
-    (found, errors)
-}
-
-fn ask(stream: &UnixStream) -> Result<ProxyStatusReport, String> {
-    let (mut json, mut lines) = (String::new(), BufReader::new(stream.take(ANSWER_BYTES_MAX)));
-    match stream.set_read_timeout(Some(ANSWER_WITHIN)).and_then(|()| lines.read_line(&mut json)) {
-        Ok(0) => Err("a proxy of another user runs here: use sudo".into()),
-        Ok(_) => serde_json::from_str(&json)
-            .map_err(|error| format!("a proxy's answer is invalid: {error}")),
-        Err(_) => {
-            Err("a proxy does not answer. To find its process: ss -lxp | grep packmaster-proxy"
-                .into())
-        }
-    }
 }
 
 fn text(report: &ProxyStatusReport) -> String {
