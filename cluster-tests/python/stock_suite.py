@@ -1,7 +1,8 @@
 """Runs a check of stock Durus's own client tests against a running server.
 
     stock_suite.py list
-    stock_suite.py run MODULE CLASS CHECK PORT|@NAME|PATH [slowly]
+    stock_suite.py run MODULE CLASS CHECK PORT|@NAME|PATH slowly
+    stock_suite.py run MODULE CLASS CHECK PORT|@NAME|PATH PACKMASTER NODES
     stock_suite.py stress PORT LOOPS|until [OBJECTS]
 
 The tests are those of the unpacked source distribution in $DURUS_SOURCE, unchanged. This program replaces, from
@@ -9,14 +10,15 @@ outside:
 * `_pre` and `_post`, where they start and stop a stock server;
 * the server's address;
 * memory and temporary storages, by a client of the server;
-* `sleep`, with which tests wait for the end of a pack. The nodes of a cluster have to agree, so a pack takes longer.
+* `sleep`, with which tests wait for the end of a pack. It asks the NODES with the program PACKMASTER instead.
 
-With `slowly` it pauses before every request, so that a test can do something in between. With `until` the stress test
-runs until standard input ends. Prints one line of JSON.
+With `slowly` it pauses before every request, so that a test can do something in between. That may cancel a pack,
+so `sleep` then stays as it is. With `until` the stress test runs until standard input ends. Prints one line of JSON.
 """
 import importlib
 import json
 import os
+import subprocess
 import sys
 import threading
 import time
@@ -33,7 +35,6 @@ durus.test = package
 
 from sancho.utest import UTest, check_names, run_check
 
-PACK_TIME_S = 3.0
 SLOWLY_S = 0.1
 MODULES = [name[:-3] for name in sorted(os.listdir(package.__path__[0]))
            if name.startswith('utest_') and name.endswith('.py')]
@@ -62,15 +63,25 @@ def slow_down():
         setattr(ClientStorage, name, slowly)
 
 
-def run(module_name, class_name, check, address):
+def wait_for_pack(packmaster, nodes):
+    """Waits until all nodes of a new cluster serve its second generation. The caller's timeout ends the wait."""
+    command = [packmaster, 'ctl', 'status', '--output', 'json', '--node', nodes]
+    while True:
+        status = json.loads(subprocess.run(command, stdout=subprocess.PIPE).stdout)
+        if status.get('master') and not status['pack'] and all(node['generation'] > 1 for node in status['nodes']):
+            return
+        time.sleep(0.1)
+
+
+def run(module_name, class_name, check, address, ctl):
     module = load(module_name)
     port = None if address[0] in '@/' else int(address)
     test_class = test_classes(module_name)[class_name]
     for name in ('MemoryStorage', 'TempFileStorage'):
         if hasattr(module, name):
             setattr(module, name, lambda: ClientStorage(host='127.0.0.1', port=port))
-    if hasattr(module, 'sleep'):
-        module.sleep = lambda seconds: time.sleep(max(seconds, PACK_TIME_S))
+    if hasattr(module, 'sleep') and ctl:
+        module.sleep = lambda seconds: wait_for_pack(*ctl)
     if hasattr(test_class, 'address'):
         test_class.address = ('127.0.0.1', port) if port else address
         test_class._pre = lambda test: setattr(test, 'port', port)
@@ -122,9 +133,11 @@ def main():
         print(json.dumps(list_checks()))
     elif verb == 'run':
         module, class_name, check, port = args[:4]
-        if args[4:] == ['slowly']:
+        ctl = args[4:]
+        if ctl == ['slowly']:
+            ctl = None
             slow_down()
-        print(json.dumps({'failure': run(module, class_name, check, port)}))
+        print(json.dumps({'failure': run(module, class_name, check, port, ctl)}))
     elif verb == 'stress':
         print(json.dumps({'failure': None, 'loops': stress(int(args[0]), args[1], int((args + [1000])[2]))}))
     else:

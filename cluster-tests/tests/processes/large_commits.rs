@@ -47,7 +47,7 @@ fn sent(cluster: &Cluster, host: usize) -> u64 {
 #[ignore = "the long run"]
 fn long_run_large_commits_reach_all_nodes_also_one_that_was_down() {
     permit::take();
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::steady();
     let before = epoch(&cluster);
     let master = cluster.master();
     let (slave, other) = ((master + 1) % 3, (master + 2) % 3);

@@ -272,6 +272,12 @@ fn long_run_stock_stress_test_through_master_and_slave() {
     cluster.finish();
 }
 
+/// The arguments with which a check waits for the end of a pack: the binary, and the peer addresses.
+fn ctl_arguments(cluster: &Cluster) -> [String; 2] {
+    let peers = Vec::from_iter(cluster.nodes.iter().map(|node| node.peer.to_string()));
+    [cluster_tests::binary::packmaster().display().to_string(), peers.join(",")]
+}
+
 fn suite(program: &str, through: Through) {
     permit::take();
     let listed = python::run("stock_suite.py", &["list"], 60);
@@ -282,24 +288,27 @@ fn suite(program: &str, through: Through) {
         let checks = listed[module][class].as_array().expect("checks");
         for check in checks.iter().map(|check| check.as_str().expect("a name")) {
             // Runs the check, and returns its failure if there is one.
-            let run = |address: &str| {
-                let result = python::run(program, &["run", module, class, check, address], 60);
+            let run = |cluster: &Cluster, address: &str| {
+                let [binary, nodes] = ctl_arguments(cluster);
+                let arguments = ["run", module, class, check, address, &binary, &nodes];
+                let result = python::run(program, &arguments, 60);
                 result["failure"].as_str().map(str::to_string)
             };
             let failure = match how {
                 Left(_) => continue,
                 _ if program == MODULE && REPLACE_THE_SOCKET.contains(&check) => continue,
-                Shared => run(&through.port(&shared)),
+                Shared => run(&shared, &through.port(&shared)),
                 Fresh => {
                     let cluster = through.cluster().start();
-                    run(&through.port(&cluster))
+                    run(&cluster, &through.port(&cluster))
                 }
                 Unix => {
                     let dir = tempfile::tempdir().expect("create a directory");
                     let path = dir.path().join("durus_server");
                     let path = path.to_str().expect("a path in UTF-8");
                     let node = Builder::default().nodes(1).set(&format!("listen.durus={path}"));
-                    let (node, failure) = (node.start(), run(path));
+                    let node = node.start();
+                    let failure = run(&node, path);
                     node.finish();
                     failure
                 }
@@ -403,7 +412,12 @@ fn long_run_stock_suite_through_a_proxy_whose_node_is_killed() {
             let mut arguments = vec!["run", module, class, check, &address];
             let kills_node = WHILE_KILLED.contains(&(module, class, check));
             let empty = proxy.status()["seq"].take();
-            arguments.extend(kills_node.then_some("slowly"));
+            let [binary, nodes] = ctl_arguments(cluster);
+            if kills_node {
+                arguments.push("slowly");
+            } else {
+                arguments.extend([binary.as_str(), nodes.as_str()]);
+            }
             let running = python::Workload::start("stock_suite.py", &arguments);
             let running = std::thread::spawn(|| running.finish(60));
             let mut next_kill = Instant::now();
