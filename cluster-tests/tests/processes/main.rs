@@ -54,6 +54,7 @@ mod pack;
 mod pack_objects;
 mod picky_s3;
 mod playground;
+mod problems;
 mod proxy;
 mod proxy_ahead;
 mod proxy_returns;

@@ -252,6 +252,7 @@ fn an_older_file_that_no_node_has_leaves_a_gap_and_later_states_are_archived() {
     let (later, _) = archived(&cluster, 3);
     cluster.wait_logged(0, "looking for a node that has them", 1);
     wait_archive(&cluster, "the gap in the status", |archive| archive["gap"].is_string());
+    crate::problems::wait_for_problem(&cluster, "archive_gap");
     let listed = standby.run("packmaster archive list archive").done();
     assert!(listed.contains(&format!("gap: seq {only_in_the_old_file} to")), "{listed}");
     assert_eq!(standby.restored("archive", &format!("--at-seq {later}")), 3);

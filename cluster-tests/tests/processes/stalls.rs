@@ -83,6 +83,7 @@ fn long_run_a_proxy_whose_link_drops_large_packets_is_not_ready() {
         let reaches = nodes.iter().any(|node| node["followed"] == true && node["state"] == "ready");
         (reaches && status["ready"] == false).then_some(())
     });
+    crate::problems::wait_for_problem(&cluster, "proxy_not_ready");
     cluster.net().heal();
     commit.join().unwrap();
     proxy.followed(&cluster);

@@ -168,8 +168,12 @@ fn open_peer_ports_are_named() {
     };
     told.nodes[0].disbelieved.push(open("n1"));
     told.nodes[2].disbelieved.push(open("n3"));
+    told.derive_problems();
     let text = status(&told);
-    assert!(text.contains("open    peer ports of n1, n3: anyone who can connect"), "{text}");
+    assert!(
+        text.contains("peer_port_open: Anyone who can connect to the peer ports of n1, n3"),
+        "{text}"
+    );
 }
 
 #[test]

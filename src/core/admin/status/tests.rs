@@ -740,7 +740,7 @@ fn certificates_that_expire_are_named_with_the_remedy() {
     let line = |told: &Status| told.next.first().cloned().unwrap_or_default();
     assert!(line(&told).starts_with(wanted) && line(&told).contains("expires in 29 days"));
     assert!(line(&told).contains("certs/node-n3 to /etc/packmaster/tls on "), "{}", line(&told));
-    assert!(render::status(&told).contains("certs   n3's expires in 29 days\n"));
+    assert!(render::status(&told).contains("The certificate of n3 expires in 29 days.\n"));
 
     for (certificate, wrong, starts) in [
         (certified(now_s - 1, false, ""), "the certificate of n3 has expired", wanted),
@@ -776,6 +776,8 @@ fn certificates_that_expire_are_named_with_the_remedy() {
 }
 
 mod events;
+
+mod problems;
 
 mod signs;
 

@@ -29,6 +29,8 @@ fn all_metrics() -> String {
         "reaches_back_to": "2026-01-01T00:00:00Z",
     });
     status.backups = from_value(json!({"archive": archive, "last_backup_seconds_ago": 1})).unwrap();
+    let problem = json!({"code": "", "severity": "info", "text": "", "advice": ""});
+    status.problems = from_value(json!([problem])).unwrap();
     let own = &mut status.nodes[1];
     own.certificate =
         from_value(json!({"expires_seconds": 1, "days_left": 1, "file": ""})).unwrap();

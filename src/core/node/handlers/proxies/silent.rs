@@ -21,6 +21,8 @@ pub struct ProxySightings {
     proxies: BTreeMap<BootId, Sighting>,
     timer: RetryTimer,
     updated: Now,
+    /// The number of enrolled proxies at the last update.
+    enrolled: usize,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -41,7 +43,8 @@ impl Sighting {
 
 impl ProxySightings {
     pub fn is_due(&mut self, cx: &Context) -> bool {
-        self.timer.take(UPDATE_EVERY_MS, cx.now)
+        let has_new_proxy = cx.control.proxies().len() > self.enrolled;
+        self.timer.take(UPDATE_EVERY_MS, cx.now) || has_new_proxy
     }
 
     /// `own`: the proxies that follow this node.
@@ -55,6 +58,7 @@ impl ProxySightings {
         }
         self.proxies.retain(|id, _| cx.control.enrolled(*id).is_some());
         self.updated = cx.now;
+        self.enrolled = cx.control.proxies().len();
     }
 
     /// The names of the proxies that have fallen silent, and were not started again.

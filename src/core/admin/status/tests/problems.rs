@@ -1,0 +1,239 @@
+//! Each problem is listed while its cause exists, and decides the result of `status --check`.
+
+use packmaster_proto::control::proxy_trouble::Cause;
+use packmaster_proto::control::{
+    ArchiveReport, Decision, EnrolmentReport, FilesReport, ProxyTrouble, TailLost,
+};
+
+use super::*;
+use crate::admin::events::{EventDetector, EventKind};
+use crate::admin::problems::Severity;
+use crate::control::ARCHIVE_URL;
+use crate::types::Now;
+
+const HOUR_US: u64 = 3_600_000_000;
+
+fn codes(view: &ClusterView) -> Vec<String> {
+    status(view).problems.into_iter().map(|problem| problem.code).collect()
+}
+
+fn report(view: &mut ClusterView, id: u64) -> &mut NodeReport {
+    edit(view, id).report_mut()
+}
+
+/// Gives the cluster an archive that is up to date and verified, and returns the report about it.
+fn archive(view: &mut ClusterView) -> &mut ArchiveReport {
+    let now_us = view.now_wall_us;
+    view.state.settings.insert(ARCHIVE_URL.into(), "/share/shop".into());
+    view.state.settings_changed.insert(ARCHIVE_URL.into(), 9);
+    view.state.history = vec![Decision { index: 9, wall_us: now_us, ..Default::default() }];
+    report(view, 3).archive.insert(ArchiveReport {
+        url_changed: 9,
+        current_wall_us: now_us,
+        verified_wall_us: now_us,
+        ..Default::default()
+    })
+}
+
+/// Makes the cluster one that issues its own certificates, with the CA key on these nodes.
+fn enrol(view: &mut ClusterView, holders: &[u64]) {
+    for id in 1..=3 {
+        let has_key = holders.contains(&id);
+        report(view, id).enrolment =
+            Some(EnrolmentReport { has_key, is_certified: true, ..Default::default() });
+    }
+}
+
+fn notice(view: &mut ClusterView, kind: OddityKind, age_ms: u64) {
+    let oddity = Disbelief { node: 1, kind: kind.into(), age_ms, what: "odd".into(), times: 1 };
+    report(view, 3).disbeliefs = vec![oddity];
+}
+
+fn troubled_proxy(view: &mut ClusterView, cause: Cause) {
+    for id in 1..=3 {
+        let trouble = ProxyTrouble { name: "web1".into(), cause: cause.into() };
+        report(view, id).troubled_proxies = vec![trouble];
+    }
+}
+
+type Damage = fn(&mut ClusterView);
+
+/// Causes that leave the verdict healthy, and the one problem that each of them gives.
+const BESIDE_THE_VERDICT: &[(&str, Damage)] = &[
+    ("archive_failing", |view| archive(view).error = "refused".into()),
+    ("archive_failing", |view| archive(view).prune_error = "refused".into()),
+    ("archive_damaged", |view| archive(view).fault = "a piece is missing".into()),
+    ("archive_behind", |view| archive(view).current_wall_us -= HOUR_US),
+    ("archive_behind", |view| {
+        archive(view).current_wall_us = 0;
+        view.now_wall_us += HOUR_US;
+    }),
+    ("archive_unverified", |view| archive(view).verified_wall_us -= 91 * 24 * HOUR_US),
+    ("archive_gap", |view| {
+        let archive = archive(view);
+        archive.gap = "between 1 and 2".into();
+        archive.gap_found_wall_us = archive.current_wall_us;
+    }),
+    ("archive_not_shared", |view| {
+        archive(view);
+        report(view, 1).is_archive_unseen = true;
+    }),
+    ("backup_old", |view| report(view, 1).backup_wall_us = 1),
+    ("ca_key_missing", |view| enrol(view, &[])),
+    ("certificate_expiring", |view| {
+        let expires_s = view.now_wall_us / 1_000_000 + 86_400;
+        report(view, 1).certificate = Some(CertificateReport { expires_s, ..Default::default() });
+    }),
+    ("clock_wrong", |view| report(view, 3).wall_us = HOUR_US),
+    ("disk_slow", |view| report(view, 3).slow_disk_ms = 300),
+    ("pack_slow", |view| {
+        view.state.pack = Some(PackState { started_wall_us: 1, ..Default::default() })
+    }),
+    ("data_file_removed", |view| {
+        report(view, 3).files = Some(FilesReport { nameless: "full".into(), ..Default::default() });
+    }),
+    ("transactions_lost", |view| {
+        view.state.losses = vec![TailLost { at_wall_us: view.now_wall_us, ..Default::default() }];
+    }),
+    ("learner_not_in_sync", |view| {
+        view.state.members.push(Member { id: 4, role: "learner".into(), ..Default::default() });
+    }),
+    ("duplicate_node", |view| notice(view, OddityKind::Stranger, 0)),
+    ("configuration_differs", |view| notice(view, OddityKind::Configuration, 0)),
+    ("proxy_not_ready", |view| troubled_proxy(view, Cause::NoData)),
+    ("proxy_of_other_cluster", |view| report(view, 3).stray_proxies = vec!["web1".into()]),
+];
+
+#[test]
+fn the_check_fails_and_says_why_although_the_verdict_is_healthy() {
+    for (code, cause) in BESIDE_THE_VERDICT {
+        let mut view = cluster(3);
+        cause(&mut view);
+        assert_eq!(codes(&view), [*code]);
+        let status = status(&view);
+        let problem = &status.problems[0];
+        assert_eq!(status.verdict, Verdict::Healthy, "{code}");
+        assert_eq!(render::check(&status), (1, format!("Needs attention: {}", problem.text)));
+        assert!(problem.advice.contains("  # "), "{problem:?}");
+        assert_eq!(status.next.first(), Some(&problem.advice), "{code}");
+        let text = render::short_status(&status);
+        assert!(text.starts_with("Healthy but NEEDS ATTENTION"), "{text}");
+        assert!(text.contains(&format!(" {code}: ")), "{text}");
+    }
+}
+
+#[test]
+fn a_verdict_that_is_not_healthy_has_a_problem_that_explains_it() {
+    let causes: [(&str, u8, Damage); 8] = [
+        ("unavailable", 2, |view| view.state.fencing = Some(FenceCommand::default())),
+        ("node_down", 1, |view| silence(view, 3)),
+        ("node_not_in_sync", 1, |view| edit(view, 3).in_step = false),
+        ("node_quarantined", 1, |view| edit(view, 3).quarantined = Some("its log is gone".into())),
+        ("node_failing", 1, |view| edit(view, 3).failing = "its disk hangs".into()),
+        ("no_raft_leader", 1, |view| view.raft_leader = None),
+        ("failover_paused", 1, |view| view.state.paused = true),
+        ("certificate_invalid", 1, |view| report(view, 3).certificate = Some(Default::default())),
+    ];
+    for (code, exit_status, cause) in causes {
+        let mut view = cluster(3);
+        cause(&mut view);
+        assert_eq!(codes(&view), [code]);
+        let status = status(&view);
+        assert_eq!(render::check(&status), (exit_status, status.summary.clone()));
+    }
+}
+
+#[test]
+fn the_check_succeeds_if_nobody_has_to_act() {
+    let causes: [Damage; 7] = [
+        |_| {},
+        |view| enrol(view, &[1]),
+        |view| _ = archive(view),
+        // A new archive has time for its first upload and verification.
+        |view| *archive(view) = ArchiveReport { url_changed: 9, ..Default::default() },
+        |view| notice(view, OddityKind::Unprotected, 0),
+        |view| notice(view, OddityKind::Number, 0),
+        |view| troubled_proxy(view, Cause::Silent),
+    ];
+    for cause in causes {
+        let mut view = cluster(3);
+        cause(&mut view);
+        let status = status(&view);
+        assert_eq!(render::check(&status), (0, status.summary.clone()));
+    }
+}
+
+#[test]
+fn a_notice_ends_with_its_cause() {
+    let mut view = cluster(3);
+    notice(&mut view, OddityKind::Stranger, 60_000);
+    view.state.lost_transactions = 4;
+    view.state.losses =
+        vec![TailLost { at_wall_us: view.now_wall_us - 2 * HOUR_US, ..Default::default() }];
+    archive(&mut view).gap = "between 1 and 2".into();
+    assert_eq!(status(&view).summary, status(&cluster(3)).summary);
+    assert_eq!(codes(&view), [""; 0]);
+
+    // A node that is down cannot withdraw what it has reported.
+    notice(&mut view, OddityKind::TurnsAway, 0);
+    assert_eq!(codes(&view), ["connection_refused"]);
+    silence(&mut view, 3);
+    assert_eq!(codes(&view), ["node_down"]);
+}
+
+#[test]
+fn a_remedy_comes_before_a_suggestion() {
+    let mut view = cluster(3);
+    enrol(&mut view, &[1]);
+    archive(&mut view).error = "refused".into();
+    let status = status(&view);
+    assert!(status.next.len() == 2 && status.next[0] == status.problems[0].advice, "{status:?}");
+}
+
+#[test]
+fn other_versions_are_understood() {
+    let mut view = cluster(3);
+    archive(&mut view).error = "refused".into();
+    let mut json = serde_json::to_value(status(&view)).unwrap();
+    json["problems"][0]["severity"] = "dire".into();
+    let newer: Status = serde_json::from_value(json.clone()).unwrap();
+    assert_eq!(newer.problems[0].severity, Severity::Warning);
+
+    json.as_object_mut().unwrap().remove("problems");
+    let mut older: Status = serde_json::from_value(json).unwrap();
+    older.derive_problems();
+    assert_eq!(older.problems, status(&view).problems);
+}
+
+#[test]
+fn hooks_learn_of_a_problem_that_lasts_and_of_its_end() {
+    let well = cluster(3);
+    let mut failing = cluster(3);
+    archive(&mut failing).error = "refused".into();
+    let mut fenced = cluster(3);
+    fenced.state.fencing = Some(FenceCommand::default());
+    let mut detector = EventDetector::default();
+    for (second, view, wanted) in [
+        (0, &failing, ""),
+        (1, &well, ""),
+        (2, &failing, ""),
+        (4, &failing, ""),
+        (5, &failing, "archive_failing began"),
+        (6, &well, ""),
+        (9, &failing, ""),
+        (10, &fenced, ""),
+        (20, &fenced, "unavailable began"),
+        (21, &well, ""),
+        (24, &well, "archive_failing ended, unavailable ended"),
+        (30, &well, ""),
+    ] {
+        let now = Now { mono_us: second * 1_000_000, wall_us: second * 1_000_000 };
+        let mut found = Vec::new();
+        for event in detector.step(&status(view), &[], now) {
+            let json = serde_json::to_value(&event).unwrap();
+            assert_eq!(json.get("code").is_some(), event.event == EventKind::Problem, "{json}");
+            found.extend(event.problem.map(|problem| format!("{} {}", problem.code, event.state)));
+        }
+        assert_eq!(found.join(", "), wanted, "at {second} s");
+    }
+}
