@@ -251,9 +251,7 @@ impl Status {
     /// For the status of a node before 0.5.0, which has no list: adds the problems that its other fields show.
     pub fn derive_problems(&mut self) {
         let summary = self.summary.clone();
-        let next = self.next.clone();
         add_to(self, &ClusterView::default(), &[]);
         self.summary = summary;
-        self.next = next;
     }
 }

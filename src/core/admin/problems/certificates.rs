@@ -90,7 +90,10 @@ pub(super) fn expiring_on_proxy(facts: &Facts<'_>) -> Vec<Finding> {
     );
     let finding = |(name, days_left): (&String, i64)| {
         let text = format!("The certificate of the proxy {name} {}.", expiry_text(days_left, None));
-        let is_renewal = |advice: &Advice| matches!(advice, Advice::RenewProxyCertificate { name: renewed, .. } if renewed == name);
+        let is_renewal = |advice: &Advice| match advice {
+            Advice::RenewProxyCertificate { name: renewed, .. } => renewed == name,
+            _ => false,
+        };
         let otherwise = match facts.status.authority {
             Some(_) => SHOW_HOLDERS.to_owned(),
             None => Advice::RenewProxyCertificate { name: name.clone(), days_left }.to_string(),

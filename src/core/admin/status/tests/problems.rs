@@ -201,8 +201,10 @@ fn other_versions_are_understood() {
 
     json.as_object_mut().unwrap().remove("problems");
     let mut older: Status = serde_json::from_value(json).unwrap();
+    older.next.clear();
     older.derive_problems();
     assert_eq!(older.problems, status(&view).problems);
+    assert_eq!(older.next, status(&view).next);
 }
 
 #[test]
