@@ -83,7 +83,13 @@ fn long_run_a_proxy_whose_link_drops_large_packets_is_not_ready() {
         let reaches = nodes.iter().any(|node| node["followed"] == true && node["state"] == "ready");
         (reaches && status["ready"] == false).then_some(())
     });
-    crate::problems::wait_for_problem(&cluster, "proxy_not_ready");
+    // A status does not pass the link either, so it is read on a node's host.
+    let mut ask = command_on(&cluster.host(0), &packmaster());
+    ask.args(["ctl", "--node", &cluster.nodes[0].peer.to_string(), "status", "--output", "json"]);
+    cluster.wait_for("the status to name the proxy", SOON_S, |_| {
+        let status = ask.output().expect("run ctl").stdout;
+        String::from_utf8_lossy(&status).contains("cannot serve: it gets no data").then_some(())
+    });
     cluster.net().heal();
     commit.join().unwrap();
     proxy.followed(&cluster);
