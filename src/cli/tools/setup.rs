@@ -127,6 +127,7 @@ fn refuse_if_removed(home: &EnrolmentDirectory) -> Result<()> {
 }
 
 fn refuse_if_left(home: &EnrolmentDirectory) -> Result<()> {
+    home.check_access()?;
     anyhow::ensure!(
         !home.left().exists(),
         "`packmaster leave` has written the data of {} into a file for stock Durus, which may have newer commits. To \

@@ -174,11 +174,13 @@ fn copied(bytes: &[u8]) -> Option<String> {
 }
 
 /// Reads which cluster and node a directory belongs to, without changing anything; None without a readable identity.
-/// The only error is that a newer version has written the directory: then its other files must not be checked either.
+/// It fails only if this user may not read the identity, or if a newer version has written the directory: then its
+/// other files must not be checked either.
 pub fn look(disk: &dyn Disk) -> Result<Option<(String, NodeId)>, IdentityError> {
     match parsed(disk) {
         Ok((identity, _)) => Ok(Some((identity.cluster, NodeId(identity.node)))),
         Err(newer @ IdentityError::Newer(_)) => Err(newer),
+        Err(IdentityError::Disk(error)) if error.is_denied() => Err(error.into()),
         Err(_) => Ok(None),
     }
 }

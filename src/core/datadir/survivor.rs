@@ -283,6 +283,11 @@ fn data_file(
         match open(disk, &current, troubles, had) {
             Ok(shelf) if !shelf.is_blank() => return Ok((current, Some(shelf))),
             Ok(_) => troubles.push(format!("{current} has no objects")),
+            Err(ShelfError::Io(error)) if error.is_denied() => {
+                return Err(refused(format!(
+                    "{error}. Run this command as a user who can read that file"
+                )));
+            }
             Err(error) => troubles.push(format!("{current}: {error}")),
         }
     } else {

@@ -127,6 +127,11 @@ impl DiskError {
         matches!(self, DiskError::Io { verb, .. } if verb.starts_with("sync"))
     }
 
+    /// Whether this user lacks a permission, so that the error says nothing about the file's content.
+    pub(crate) fn is_denied(&self) -> bool {
+        matches!(self, DiskError::Io { source, .. } if source.kind() == std::io::ErrorKind::PermissionDenied)
+    }
+
     /// The bytes that must be free before another attempt can succeed; None if the error has another reason than a full
     /// disk.
     pub fn space_needed(&self) -> Option<u64> {

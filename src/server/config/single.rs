@@ -134,7 +134,8 @@ pub fn raw(options: &SingleNodeArgs) -> Result<RawConfig, ConfigError> {
             .unwrap_or("single".into()),
         node: "n1".into(),
         data,
-        import: file.exists().then_some(file),
+        // A file that this user may not look for is not missing, and the import reports why it cannot be read.
+        import: file.try_exists().unwrap_or(true).then_some(file),
         listen: RawListen {
             durus: (durus.len() > 1).then_some(OneOrMore(durus)),
             unix: unix.then(|| RawUnix {

@@ -19,7 +19,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::original::ImportedFileStamp;
-use super::{EnrolmentError, Result};
+use super::{EnrolmentError, Result, refuse};
 use crate::config::{Config, RawConfig, RawTls, Tls, file};
 use crate::security::issuing::{CertificateFields, TrustBundle, replace};
 use crate::security::{Identity, PemFilePaths, Role};
@@ -110,6 +110,30 @@ impl EnrolmentDirectory {
     /// The path to which `packmaster leave` renames the configuration file.
     pub fn left(&self) -> PathBuf {
         with_suffix(&self.configuration(), ".left")
+    }
+
+    /// Fails if this user may not read the directory or its keys. Other checks would take such files for missing, and
+    /// advise a new beginning.
+    pub fn check_access(&self) -> Result<()> {
+        let PemFilePaths { ca, cert, key } = self.files();
+        let paths = [
+            self.0.clone(),
+            self.configuration(),
+            self.tls(),
+            self.tls().join(NOTE),
+            ca,
+            cert,
+            key,
+        ];
+        match paths.iter().find(|path| is_denied(path)) {
+            Some(path) => refuse(format!(
+                "cannot read {}: permission denied. Run this command as the owner of {}, or correct the owner and the \
+                 mode with chown and chmod",
+                path.display(),
+                self.0.display()
+            )),
+            None => Ok(()),
+        }
     }
 
     fn removal_marker(&self) -> PathBuf {
@@ -226,6 +250,11 @@ impl EnrolmentDirectory {
     pub(crate) fn write_configuration(&self, text: &str) -> Result<()> {
         Ok(replace(&self.configuration(), &format!("{HEAD}{text}"), 0o600)?)
     }
+}
+
+/// Whether this user lacks the permission to read the file or directory, or to look for it.
+pub(super) fn is_denied(path: &Path) -> bool {
+    std::fs::File::open(path).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
 }
 
 pub(crate) fn failed(path: &Path, source: io::Error) -> EnrolmentError {

@@ -38,6 +38,9 @@ pub(super) fn check_earlier(
         if !earlier.is_unchanged && other.left().exists() {
             continue;
         }
+        if earlier.is_unchanged && !is_deliberate {
+            other.check_access()?;
+        }
         let text = format!(
             "{} was imported into {}, and {} all commits since. {}",
             earlier.file.display(),

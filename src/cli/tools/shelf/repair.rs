@@ -31,6 +31,8 @@ pub fn repair(args: &Args) -> Result<()> {
     let is_of_node = disk.read_link(CURRENT)?.is_some();
     let disk = if is_of_node { disk.private() } else { disk.for_copies() };
     if is_of_node && args.from.is_none() {
+        // A file that this user may not read need not be damaged.
+        open_read_only(&args.file)?;
         bail!(
             "{shown} is in the data directory of a node. Start the node: it repairs the file from the other nodes. If \
              all nodes have the same damage, stop this node, and add --from BACKUP. Without a backup: packmaster ctl \

@@ -37,12 +37,9 @@ pub enum PrepareError {
     Disk(#[from] DiskError),
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    #[error("cannot create a new cluster in this directory: {0}")]
+    #[error("cannot use the data directory: {0}")]
     Rescue(#[from] RescueError),
-    #[error(
-        "cannot import {}: {source}. If the other nodes have the data already, remove `import` from the \
-         configuration", path.display()
-    )]
+    #[error("cannot import {}: {source}. {}", path.display(), import_remedy(source))]
     Import { path: PathBuf, source: io::Error },
     #[error("cannot import: {0}")]
     ImportShelf(ShelfError),
@@ -58,6 +55,14 @@ pub enum PrepareError {
         data.display(), path.display()
     )]
     ImportedBefore { path: PathBuf, data: PathBuf, mark: String },
+}
+
+fn import_remedy(error: &io::Error) -> &'static str {
+    if error.kind() == io::ErrorKind::PermissionDenied {
+        "Let the user that runs the node read that file and the directories above it"
+    } else {
+        "If the other nodes have the data already, remove `import` from the configuration"
+    }
 }
 
 impl PrepareError {
