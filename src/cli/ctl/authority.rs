@@ -5,10 +5,11 @@ use std::time::{Duration, Instant};
 use packmaster_core::admin::authority::{AuthorityStatus, running_holders};
 use packmaster_core::admin::shell::quoted;
 use packmaster_proto::entry::order::Kind;
-use packmaster_proto::entry::{Order, Replace};
+use packmaster_proto::entry::{List, Order, Replace};
+use packmaster_server::enrolment::ledger::InvitationRow;
 use packmaster_server::errln;
 
-use super::invite::send;
+use super::invite::{order, send};
 use super::{CtlOutput, POLL};
 use crate::client::{Client, Failure, refused, unknown};
 
@@ -20,7 +21,7 @@ const STEP_MAX: Duration = Duration::from_secs(60);
 #[command(group = clap::ArgGroup::new("change"), after_help = "\
 `packmaster serve` creates a certificate authority (CA), whose key issues and renews certificates. Keep that key on \
 two members. If the key is lost, --replace gives all nodes and running proxies new certificates in about 40 s, while \
-clients continue. Administrators and stopped proxies then need new invitations.
+clients continue. Administrators and stopped proxies then need new invitations, and open invitations are withdrawn.
 Examples: packmaster ctl authority --copy-to n2
           packmaster ctl authority --revoke ann
           packmaster ctl authority --replace")]
@@ -40,12 +41,30 @@ pub struct Args {
     force: bool,
 }
 
-/// Replaces the CA, and also returns the members that need a new invitation. If there are none, waits for completion.
-fn replace(client: &Client, force: bool) -> Result<(AuthorityStatus, Vec<String>), Failure> {
+/// The result of replacing the CA.
+struct Replacement {
+    authority: AuthorityStatus,
+    /// The members that need a new invitation.
+    left_behind: Vec<String>,
+    /// The names in the open invitations, whose tokens name the old CA.
+    withdrawn: Vec<String>,
+}
+
+/// Replaces the CA. Waits for completion, unless members need a new invitation.
+fn replace(client: &Client, force: bool) -> Result<Replacement, Failure> {
     let mut authority = read(client)?;
+    let open = open_invitations(client)?;
     let answer =
         send(client, Order { kind: Some(Kind::Replace(Replace {})), force, ..Order::default() })?;
     let left_behind: Vec<String> = serde_json::from_value(answer).unwrap_or_default();
+    for InvitationRow { name, role, .. } in &open {
+        errln!(
+            "The open invitation for {0} is withdrawn, since its token names the old CA. Afterwards, run: packmaster \
+             invite --name {0} --role {1}",
+            quoted(name),
+            quoted(role)
+        );
+    }
     let (old, mut shown, mut since) =
         (authority.fingerprint.clone(), String::new(), Instant::now());
     let is_done = |authority: &AuthorityStatus| {
@@ -73,10 +92,18 @@ fn replace(client: &Client, force: bool) -> Result<(AuthorityStatus, Vec<String>
             errln!("{shown}");
         }
     }
-    Ok((authority, left_behind))
+    let withdrawn = open.into_iter().map(|invitation| invitation.name).collect();
+    Ok(Replacement { authority, left_behind, withdrawn })
 }
 
-fn copy(client: &Client, name: &String) -> Result<(), Failure> {
+fn open_invitations(client: &Client) -> Result<Vec<InvitationRow>, Failure> {
+    let mut all: Vec<InvitationRow> =
+        serde_json::from_value(order(client, Kind::List(List {}))?).unwrap_or_default();
+    all.retain(|invitation| invitation.state == "open");
+    Ok(all)
+}
+
+pub(super) fn copy(client: &Client, name: &String) -> Result<(), Failure> {
     send(client, Order { copy_key_to: name.clone(), ..Order::default() })?;
     let began = Instant::now();
     while !read(client)?.holders.contains(name) {
@@ -108,10 +135,12 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
         authority = read(client)?;
     }
     let mut next = String::new();
+    let mut withdrawn = None;
     if args.replace {
-        let left_behind;
-        (authority, left_behind) = replace(client, args.force)?;
-        for name in left_behind {
+        let replacement = replace(client, args.force)?;
+        authority = replacement.authority;
+        withdrawn = Some(replacement.withdrawn);
+        for name in replacement.left_behind {
             let name = quoted(&name);
             next += &format!(
                 "\n{name} needs a new invitation: packmaster invite --name {name}\n  If that node is gone for good, \
@@ -130,7 +159,11 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
         String::new()
     };
     let text = format!("authority {}\n{holders}{change}{next}", authority.fingerprint);
-    Ok(CtlOutput { text, json: serde_json::to_value(authority).map_err(refused)?, code: 0 })
+    let mut json = serde_json::to_value(authority).map_err(refused)?;
+    if let Some(names) = withdrawn {
+        json["withdrawn_invitations"] = names.into();
+    }
+    Ok(CtlOutput { text, json, code: 0 })
 }
 
 fn read(client: &Client) -> Result<AuthorityStatus, Failure> {

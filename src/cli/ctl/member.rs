@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 mod request;
 mod revocation;
 
+use packmaster_core::admin::authority::{KeyHandover, key_handover, lacks_ledger};
 use packmaster_core::admin::model::{NodeStatus, Status};
 use packmaster_core::admin::render;
 use packmaster_core::admin::shell::quoted;
@@ -51,6 +52,7 @@ Examples: packmaster ctl member set n2 --priority 5
     /// Remove a member; it stops when the others continue without it
     #[command(after_help = "\
 A master hands over first. The id of a removed member is never used again.
+The last member with the CA key first passes that key on to another voter.
 Its certificate is revoked if the CA is in certs/, or above the directory of --tls; otherwise the command that \
 revokes it is shown.
 Examples: packmaster ctl member remove n2 --dry-run
@@ -60,7 +62,8 @@ Examples: packmaster ctl member remove n2 --dry-run
     #[command(after_help = "\
 Start the node with an empty data directory first. It then waits for this command, and fetches all data from the others.
 If the new disk cannot be admitted yet, for example during an election, the command keeps trying until --timeout.
-If the old disk returns, it cannot rejoin by itself: run the same command to admit it again.
+The certificate of the old disk is revoked as in `member remove`, unless the new disk uses it.
+If the old disk returns, it cannot rejoin by itself: give it a valid certificate, and run the same command again.
 Examples: packmaster ctl member replace n2 --dry-run
           packmaster ctl member replace n2 --peer 10.0.0.9:3972 --wait")]
     Replace(ReplaceArgs),
@@ -169,7 +172,7 @@ enum YesOrNo {
 pub struct RemoveMemberArgs {
     #[command(flatten)]
     common: MemberChangeArgs,
-    /// Remove the member even if the cluster then survives no failure
+    /// Remove the member even if the cluster then survives no failure, or if the member is down and has the only CA key
     #[arg(long, requires = "reason")]
     force: bool,
     /// Do not revoke its certificate, even if the CA is available
@@ -209,7 +212,7 @@ pub(super) fn run(
         }
         Verb::Set(args) => set(client, args),
         Verb::Remove(args) => remove(client, args, certificate),
-        Verb::Replace(args) => replace(client, args),
+        Verb::Replace(args) => replace(client, args, certificate),
     }
 }
 
@@ -222,6 +225,7 @@ fn remove(
     let (node, dry_run, reason) = common.fields();
     let before = client.status()?;
     let remove = admin::RemoveMember { node, dry_run, force: *force, reason };
+    hand_over_for_older_node(client, &before, &remove)?;
     let reply = request(client, Request::RemoveMember(remove), false)?;
     let mut answer = follow(client, common, reply, "is no longer a member", |row| row.is_none())?;
     if !dry_run
@@ -234,10 +238,34 @@ fn remove(
     Ok(answer)
 }
 
+/// A node passes the CA key on before it removes the last holder. Nodes up to 0.4.0 do not, so it is done here.
+fn hand_over_for_older_node(
+    client: &Client,
+    status: &Status,
+    remove: &admin::RemoveMember,
+) -> Result<(), Failure> {
+    if !status.own().is_some_and(|own| lacks_ledger(own) || own.version.starts_with("0.4.")) {
+        return Ok(());
+    }
+    match key_handover(status, &remove.node, remove.force) {
+        KeyHandover::Refused(why) => Err(Failure::Refused(why)),
+        KeyHandover::Copy { from, to } if !remove.dry_run => {
+            let dry_run = admin::RemoveMember { dry_run: true, ..remove.clone() };
+            request(client, Request::RemoveMember(dry_run), false)?;
+            super::authority::copy(client, &to.name)?;
+            errln!("{} has passed the CA key on to {}", from.name, to.name);
+            Ok(())
+        }
+        _ => Ok(()),
+    }
+}
+
 fn replace(
     client: &Client,
     ReplaceArgs { common, peer, force }: &ReplaceArgs,
+    certificate: Option<&Path>,
 ) -> Result<CtlOutput, Failure> {
+    let before = client.status()?;
     let (node, dry_run, reason) = common.fields();
     let replace = admin::ReplaceDisk { node, dry_run, force: *force, reason };
     if let Some(peer) = peer {
@@ -254,9 +282,16 @@ fn replace(
         errln!("{} has the address {peer}; waiting for its new disk", common.node);
     }
     let reply = request(client, Request::ReplaceDisk(replace), peer.is_some() || common.wait)?;
-    follow(client, common, reply, "is in sync on its new disk", |row| {
+    let mut answer = follow(client, common, reply, "is in sync on its new disk", |row| {
         row.is_some_and(NodeStatus::has_its_role)
-    })
+    })?;
+    if !dry_run
+        && let Some(text) = revocation::revoke_old_disk(client, &common.node, &before, certificate)
+    {
+        answer.text += &format!("\n{text}");
+        answer.json["certificate"] = text.into();
+    }
+    Ok(answer)
 }
 
 fn set(client: &Client, args: &SetArgs) -> Result<CtlOutput, Failure> {

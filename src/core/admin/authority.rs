@@ -1,8 +1,11 @@
 //! The cluster's own CA, which `packmaster serve` creates: who has its key, and how far its replacement has come.
 
-use packmaster_proto::control::EnrolmentReport;
+mod handover;
+
+use packmaster_proto::control::{ClockReading, EnrolmentReport};
 use serde::{Deserialize, Serialize};
 
+pub use self::handover::{KeyHandover, key_handover, removal_of_lost_holder};
 use super::model::{NodeStatus, Status};
 use super::shell::printable;
 use super::view::ClusterView;
@@ -13,6 +16,9 @@ pub const DIRECTORY: &str = "authority";
 
 /// The name of the configuration file that `serve` and `join` write into a data directory.
 pub const CONFIGURATION: &str = "packmaster.toml";
+
+/// A `ClockReading` counts clocks as agreeing unless they differ by more than this.
+pub const CLOCKS_APART_S_MIN: u64 = 3600;
 
 /// The newest CA that any member reports. The lists contain names of members.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -27,6 +33,9 @@ pub struct AuthorityStatus {
     pub not_certified: Vec<String>,
     /// A member still trusts an older CA.
     pub changing: bool,
+    /// The members that have a copy of the CA key, but cannot use it because of the owner or the mode of its files.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub inaccessible: Vec<String>,
 }
 
 pub(super) fn report(view: &ClusterView, id: NodeId) -> Option<&EnrolmentReport> {
@@ -52,7 +61,30 @@ pub(super) fn authority(view: &ClusterView) -> Option<AuthorityStatus> {
         not_trusting: names(&|told| told.is_none()),
         not_certified: names(&|told| !told.is_some_and(|told| told.is_certified)),
         changing: reports().any(|told| told.trusts_older),
+        inaccessible: names(&|report| {
+            report.is_some_and(|report| !report.key_error.is_empty() && !report.key_is_damaged)
+        }),
     })
+}
+
+/// The clocks that the answering node has read from members with which it has no connection.
+pub(super) fn clock_readings(view: &ClusterView) -> impl Iterator<Item = &ClockReading> {
+    let readings = report(view, view.own).into_iter().flat_map(|report| &report.clocks);
+    readings.filter(|reading| view.fresh_beat(NodeId(reading.node)).is_none())
+}
+
+/// The `clock_readings` that differ from the answering node's clock.
+pub(super) fn differing_clocks(view: &ClusterView) -> impl Iterator<Item = &ClockReading> {
+    clock_readings(view).filter(|reading| reading.ahead_s != 0)
+}
+
+/// A sentence without its full stop: the clock of `other` is `ahead_s` ahead of that of `own`.
+pub fn clock_difference(other: &str, own: &str, ahead_s: i64) -> String {
+    let hours = ahead_s.unsigned_abs().saturating_add(1800) / 3600;
+    let amount =
+        if hours < 48 { format!("{hours} h") } else { format!("{} days", (hours + 12) / 24) };
+    let direction = if ahead_s > 0 { "ahead of" } else { "behind" };
+    format!("The clock of {other} is {amount} {direction} that of {own}")
 }
 
 /// The members that answer and have the CA key.

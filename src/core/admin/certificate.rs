@@ -1,9 +1,9 @@
 //! The certificates of the nodes: until when they are valid, and what is wrong with them.
 
 use super::model::CertificateStatus;
-use super::rfc3339;
 use super::shell::printable;
 use super::view::ClusterView;
+use super::{hex, rfc3339};
 use crate::types::NodeId;
 
 /// From this many days before a certificate expires, the log and the status say so.
@@ -39,7 +39,12 @@ pub(super) fn certificate(view: &ClusterView, id: NodeId) -> Option<CertificateS
     if told.revoked {
         wrong.push("was revoked, so the other nodes refuse new connections".to_owned());
     }
-    if days_left < 0 {
+    if days_left < 0 && super::authority::differing_clocks(view).next().is_some() {
+        wrong.push(format!(
+            "is not valid by the clock of {}, which differs from that of another member",
+            view.name(view.own)
+        ));
+    } else if days_left < 0 {
         // Nodes do not check the dates of the CAs that they trust.
         let effect = if limited_by.is_some() { "may refuse" } else { "refuse" };
         wrong.push(format!(
@@ -60,6 +65,7 @@ pub(super) fn certificate(view: &ClusterView, id: NodeId) -> Option<CertificateS
         limited_by,
         name: given(&told.name),
         serial: given(&told.serial),
+        disk_id: given(&hex(&told.disk_uuid)),
     })
 }
 

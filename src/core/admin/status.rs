@@ -178,6 +178,7 @@ fn node(view: &ClusterView, member: &Member) -> NodeStatus {
         may_be_master: member.may_be_master && Role::of(member) == Some(Role::Voter),
         tip_time: rfc3339(beat.report().tip_wall_us),
         certificate: certificate::certificate(view, id),
+        copy_address: view.copies.get(&id).cloned(),
         data_dir: beat.report().process.as_ref().and_then(|process| non_empty(&process.data_dir)),
     }
 }

@@ -42,6 +42,8 @@ pub struct ClusterView {
     pub newcomers: Vec<Member>,
     /// Members that report that they have moved, with their new addresses. They wait for an administrator.
     pub moved: BTreeMap<NodeId, String>,
+    /// For members of which a second process has run beside the first: the peer address of that process.
+    pub copies: BTreeMap<NodeId, String>,
     /// The Raft leader; `None` if this node knows of none.
     pub raft_leader: Option<NodeId>,
     /// A member that was not heard from for longer than this does not count, in milliseconds.

@@ -9,6 +9,9 @@ use crate::replication::quorum::Durability;
 /// How a node's report begins if the other side has aborted the TLS handshake. Nodes of other versions look for it.
 #[doc(hidden)]
 pub const CERTIFICATE_REFUSED: &str = "it refuses this side's certificate";
+/// What follows `CERTIFICATE_REFUSED` if the certificate is not valid by the other side's clock.
+#[doc(hidden)]
+pub const REFUSED_AS_EXPIRED: &str = ", which has expired";
 /// How a node's report ends if it has aborted the TLS handshake itself. Nodes of other versions look for it.
 pub(super) const CERTIFICATE_REVOKED: &str = "its certificate was revoked";
 

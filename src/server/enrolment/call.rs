@@ -12,21 +12,52 @@ use packmaster_proto::entry::request::Kind;
 use packmaster_proto::entry::{NodeRequest, Reply, Request, node_request};
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
-use super::{EnrolmentError, Result};
+use super::EnrolmentError;
 use crate::net::frame::{self, FrameParseOutcome};
 use crate::security::entry::{PROTOCOL, any_name};
-use crate::security::{Identity, explain};
+use crate::security::{Identity, SecurityError, explain, is_of_other_authority};
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 const ANSWER_WITHIN: Duration = Duration::from_secs(8);
+
+/// Why a call has failed, for callers that treat some causes differently.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CallError {
+    /// The node has not answered. It may have carried the request out, or may still do so.
+    #[error("{0}")]
+    Unanswered(String),
+    /// One side does not trust the CA of the other.
+    #[error("{0}")]
+    OtherAuthority(String),
+    #[error(transparent)]
+    Other(#[from] EnrolmentError),
+}
+
+pub(crate) type CallResult<T> = std::result::Result<T, CallError>;
+
+impl From<CallError> for EnrolmentError {
+    fn from(error: CallError) -> EnrolmentError {
+        match error {
+            CallError::Unanswered(why) => EnrolmentError::NotNow(why),
+            CallError::OtherAuthority(why) => EnrolmentError::Refused(why),
+            CallError::Other(error) => error,
+        }
+    }
+}
+
+impl From<SecurityError> for CallError {
+    fn from(error: SecurityError) -> CallError {
+        CallError::Other(error.into())
+    }
+}
 
 /// Sends a request, and returns the reply and this host's local address on that connection. A refusal is an error.
 pub(crate) fn call(
     address: &str,
     tls: &Arc<ClientConfig>,
     request: Kind,
-) -> Result<(Reply, IpAddr)> {
-    answer(address, exchange(address, tls, None, &Request { kind: Some(request) }, ANSWER_WITHIN))
+) -> CallResult<(Reply, IpAddr)> {
+    send(address, tls, None, &Request { kind: Some(request) }, ANSWER_WITHIN)
 }
 
 /// Like `call`, for a request between nodes. If `name` is given, nothing is sent to a node with another name.
@@ -35,14 +66,13 @@ pub(crate) fn call_node(
     tls: &Arc<ClientConfig>,
     name: Option<&str>,
     request: node_request::Kind,
-) -> Result<Reply> {
+) -> CallResult<Reply> {
     let within = match request {
         // To answer these, the other node must make a call of its own, or sync several files.
         node_request::Kind::CallBack(_) | node_request::Kind::StoreCaKey(_) => ANSWER_WITHIN,
         _ => CONNECT_WITHIN,
     };
-    let request = NodeRequest { kind: Some(request) };
-    Ok(answer(address, exchange(address, tls, name, &request, within))?.0)
+    Ok(send(address, tls, name, &NodeRequest { kind: Some(request) }, within)?.0)
 }
 
 /// Checks that the node with this name answers at the address. It may still be starting.
@@ -50,18 +80,41 @@ pub(crate) fn reach(address: &str, tls: &Arc<ClientConfig>, name: &str) -> io::R
     handshake(address, tls, Some(name), CONNECT_WITHIN).map(drop)
 }
 
-fn answer(address: &str, exchanged: io::Result<(Reply, IpAddr)>) -> Result<(Reply, IpAddr)> {
-    match exchanged {
-        Ok((reply, own)) if reply.refused.is_empty() => Ok((reply, own)),
-        Ok((reply, _)) if reply.may_pass => Err(EnrolmentError::NotNow(printable(&reply.refused))),
-        Ok((reply, _)) => Err(EnrolmentError::Refused(printable(&reply.refused))),
-        Err(error) => Err(match explain(&error) {
-            Some(why) => EnrolmentError::Refused(format!("{address}: {why}")),
-            None if error.kind() == io::ErrorKind::WouldBlock => {
-                EnrolmentError::NotNow(format!("{address}: no answer in time"))
-            }
-            None => EnrolmentError::NotNow(format!("{address}: {error}")),
-        }),
+fn send(
+    address: &str,
+    tls: &Arc<ClientConfig>,
+    name: Option<&str>,
+    request: &impl prost::Message,
+    within: Duration,
+) -> CallResult<(Reply, IpAddr)> {
+    let stream =
+        handshake(address, tls, name, within).map_err(|error| failure(address, &error, false))?;
+    let (reply, own) = exchange(stream, request).map_err(|error| failure(address, &error, true))?;
+    if reply.refused.is_empty() {
+        return Ok((reply, own));
+    }
+    let why = printable(&reply.refused);
+    Err(if reply.is_unknown {
+        CallError::Unanswered(why)
+    } else if reply.may_pass {
+        EnrolmentError::NotNow(why).into()
+    } else {
+        EnrolmentError::Refused(why).into()
+    })
+}
+
+/// Classifies an error of the connection. `is_sent`: the request may have reached the node.
+fn failure(address: &str, error: &io::Error, is_sent: bool) -> CallError {
+    match explain(error) {
+        Some(why) if is_of_other_authority(error) => {
+            CallError::OtherAuthority(format!("{address}: {why}"))
+        }
+        Some(why) => EnrolmentError::Refused(format!("{address}: {why}")).into(),
+        None if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut) => {
+            CallError::Unanswered(format!("{address}: no answer in time"))
+        }
+        None if is_sent => CallError::Unanswered(format!("{address}: {error}")),
+        None => EnrolmentError::NotNow(format!("{address}: {error}")).into(),
     }
 }
 
@@ -94,13 +147,10 @@ fn handshake(
 }
 
 fn exchange(
-    address: &str,
-    tls: &Arc<ClientConfig>,
-    name: Option<&str>,
+    mut stream: StreamOwned<ClientConnection, TcpStream>,
     request: &impl prost::Message,
-    within: Duration,
 ) -> io::Result<(Reply, IpAddr)> {
-    let (mut stream, mut bytes) = (handshake(address, tls, name, within)?, BytesMut::new());
+    let mut bytes = BytesMut::new();
     let own = stream.sock.local_addr()?.ip().to_canonical();
     frame::encode(request, &mut bytes);
     stream.write_all(&bytes.split())?;

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::iter::once;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use data_encoding::HEXLOWER;
@@ -15,14 +16,14 @@ use packmaster_core::admin::shell::quoted;
 use packmaster_proto::entry::{self, Invite, Redeem, Reply, Token};
 use serde::{Deserialize, Serialize};
 
-use super::home::{EnrolmentDirectory, failed};
+use super::home::{EnrolmentDirectory, failed, is_denied};
 use super::ledger::{EnrolmentLedger, Invitation, InvitationRow, hash, now_s};
 use super::renewal::REFRESH_EVERY;
 use super::token::{self, SECRET_BYTES, certified_role, role_name};
 use super::{EnrolmentError, Result, refuse};
 use crate::disk::private::sync_dir;
 use crate::security::issuing::{CertificateFields, TrustBundle, check_name, own_key, replace};
-use crate::security::{Authority, Role};
+use crate::security::{Authority, Role, SecurityError};
 use crate::system::{wall_us, with_suffix};
 
 /// The longest validity of an invitation, in seconds.
@@ -119,6 +120,17 @@ impl Issuer {
         }
     }
 
+    /// Whether this node has a copy of the CA key that it cannot use because of the owner or the mode of a file.
+    pub(crate) fn is_key_inaccessible(&self) -> bool {
+        match self.open() {
+            Err(EnrolmentError::Security(SecurityError::Exposed { .. })) => true,
+            Err(EnrolmentError::Security(SecurityError::Read { path, .. })) => {
+                self.home.authority().exists() && is_denied(&path)
+            }
+            _ => false,
+        }
+    }
+
     /// The CA key as PEM.
     pub(crate) fn key(&self) -> Result<String> {
         Ok(self.open()?.0.key())
@@ -126,14 +138,45 @@ impl Issuer {
 
     /// Stores the CA key that was received from another member.
     pub(crate) fn store_key(&self, key: &str) -> Result<()> {
-        if self.has_key() {
+        let stored = if self.has_key() { Ok(()) } else { self.install_key(key) };
+        // No key may stay where the status does not show it.
+        let incoming = self.incoming();
+        match std::fs::remove_dir_all(&incoming) {
+            Err(error) if error.kind() != ErrorKind::NotFound => {
+                stored.and(Err(failed(&incoming, error)))
+            }
+            _ => stored,
+        }
+    }
+
+    fn install_key(&self, key: &str) -> Result<()> {
+        let directory = self.home.authority();
+        Authority::restore(&self.incoming(), TrustBundle::read(&self.home.tls())?, key)?;
+        put_aside(&self.home)?;
+        let renamed =
+            std::fs::rename(self.incoming(), &directory).and_then(|()| sync_dir(self.home.path()));
+        renamed.map_err(|source| failed(&directory, source))
+    }
+
+    /// The directory into which a received CA key is written, before it gets its final name.
+    fn incoming(&self) -> PathBuf {
+        with_suffix(&self.home.authority(), ".new")
+    }
+
+    /// Completes a `store_key` that the end of the process has interrupted, or removes what that has left.
+    pub(crate) fn resume_storing_key(&self) -> Result<()> {
+        if !self.incoming().exists() {
             return Ok(());
         }
-        let (directory, new) = (self.home.authority(), with_suffix(&self.home.authority(), ".new"));
-        Authority::restore(&new, TrustBundle::read(&self.home.tls())?, key)?;
-        put_aside(&self.home)?;
-        let renamed = std::fs::rename(&new, &directory).and_then(|()| sync_dir(self.home.path()));
-        renamed.map_err(|source| failed(&directory, source))
+        let file = self.incoming().join("ca.key");
+        match std::fs::read_to_string(&file) {
+            Ok(key) => self.store_key(&key),
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                std::fs::remove_dir_all(self.incoming())
+                    .map_err(|source| failed(&self.incoming(), source))
+            }
+            Err(error) => Err(failed(&file, error)),
+        }
     }
 
     /// Opens the CA. Also returns the bundle that everybody is to trust.
@@ -339,17 +382,22 @@ impl Issuer {
         Ok(Reply { certificate, ..reply_with(&bundle) })
     }
 
-    /// Renews the expired certificate of a member, which the caller has checked. The request needs no proof of who
-    /// sends it, since the new certificate is useless without the member's private key.
+    /// Renews the expired certificate of a member or of an invited proxy, which the caller has checked. The request
+    /// needs no proof of who sends it, since the new certificate is useless without the owner's private key.
     pub(crate) fn renew_expired(&self, old: &CertificateFields, status: &Status) -> Result<Reply> {
         let ((authority, bundle), ledger) = (self.open()?, EnrolmentLedger::read(&self.home)?);
-        let is_current =
-            member_of(status, old).is_some_and(|node| ledger.is_current(node.id, &old.serial));
+        let is_proxy = old.identity.role == Role::Proxy;
+        let is_current = if is_proxy {
+            old.renews_itself
+        } else {
+            member_of(status, old).is_some_and(|node| ledger.is_current(node.id, &old.serial))
+        };
         if !is_current || !old.is_from(bundle.newest()) || ledger.revoked.contains(&old.serial) {
             return refuse(format!(
-                "this certificate cannot be renewed, because it is not known to belong to a member. For a new \
-                 certificate: packmaster invite --name {}",
-                quoted(&old.identity.name)
+                "this certificate cannot be renewed, because it is not known to belong to a member or a proxy. For a \
+                 new certificate: packmaster invite --name {}{}",
+                quoted(&old.identity.name),
+                if is_proxy { " --role proxy" } else { "" }
             ));
         }
         Ok(Reply { certificate: authority.renew_once(old)?, ..reply_with(&bundle) })
@@ -398,11 +446,17 @@ impl Issuer {
         let has_expired =
             |node: &NodeStatus| node.certificate.as_ref().is_some_and(|cert| cert.days_left < 0);
         let others = || status.nodes.iter().filter(|node| node.name != status.answered_by);
+        if !own.is_valid_now() && status.own().is_some_and(|own| !has_expired(own)) {
+            return refuse(
+                "the certificate of this node is valid by the cluster's time, but not by the clock of its host: \
+                 correct that clock",
+            );
+        }
         if let Some(away) = others().find(|node| !node.answering && !force) {
             return refuse(format!(
                 "{0} does not answer, and would be locked out. If it has the CA key, start it instead. If it is lost, \
-                 and the cluster has a majority: packmaster ctl member remove {0} --wait. To continue now, and invite \
-                 it again later: packmaster ctl authority --replace --force",
+                 and the cluster has a majority: packmaster ctl member remove {0} --force --reason lost --wait. To \
+                 continue now, and invite it again later: packmaster ctl authority --replace --force",
                 quoted(&away.name)
             ));
         }

@@ -65,7 +65,8 @@ pub(crate) struct Invitation {
     pub is_admitted: bool,
 }
 
-/// The serial numbers of one member's certificates, which are revoked when the member is removed.
+/// The serial numbers of one member's certificates, which are revoked when the member is removed or its disk is
+/// replaced.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 struct MemberCertSerials {
@@ -74,6 +75,27 @@ struct MemberCertSerials {
     current: Option<String>,
     /// The number of a cluster decision at which this node was a member.
     decision: u64,
+    /// The member's disk, and the number of a cluster decision at which the member had it.
+    disk: Option<(String, u64)>,
+}
+
+impl MemberCertSerials {
+    /// Follows the member's disk. Once a new disk has reported its certificate, returns the serial numbers of the
+    /// member's other certificates.
+    fn follow_disk(&mut self, node: &NodeStatus, status: &Status) -> Option<Vec<String>> {
+        let present = node.disk_id.as_ref()?;
+        let (known, decision) =
+            self.disk.get_or_insert_with(|| (present.clone(), status.decisions));
+        // A node that replays its log sees earlier disks.
+        if *known == *present || status.decisions <= *decision || !status.own()?.in_step {
+            return None;
+        }
+        let certificate =
+            node.certificate.as_ref().filter(|certificate| certificate.disk_id == node.disk_id)?;
+        let in_use = certificate.serial.as_ref()?;
+        self.disk = Some((present.clone(), status.decisions));
+        Some(self.serials.iter().filter(|serial| *serial != in_use).cloned().collect())
+    }
 }
 
 /// A line of `packmaster invite --list`.
@@ -273,7 +295,8 @@ impl EnrolmentLedger {
         Ok(invitation.clone())
     }
 
-    /// Records the certificates of the members, revokes those of removed ones, and forgets old invitations.
+    /// Records the certificates of the members, revokes those of removed members and of replaced disks, and forgets
+    /// old invitations.
     pub fn follow(&mut self, status: &Status, now_s: u64) {
         for node in &status.nodes {
             self.names.insert(node.name.clone());
@@ -283,6 +306,8 @@ impl EnrolmentLedger {
             let member = self.member(node.id, status);
             member.serials.extend(serial.clone());
             member.current = serial.or(member.current.take());
+            let replaced = member.follow_disk(node, status);
+            self.revoked.extend(replaced.into_iter().flatten());
         }
         // A node that replays its log sees old states without the newer members, which must not count as removed.
         let is_current = status.own().is_some_and(|own| own.in_step);

@@ -7,7 +7,7 @@
 //! imported file.
 //!
 //! No token is stored, and nothing of this is in Raft, so it all works without a majority. The only private key that
-//! travels is the CA's, when an administrator has it copied.
+//! travels is the CA's, when an administrator has it copied or removes its last holder.
 
 pub mod address;
 pub(crate) mod call;

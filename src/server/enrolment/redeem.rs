@@ -83,6 +83,7 @@ pub fn redeem(home: &EnrolmentDirectory, token: &Token) -> Result<()> {
 
 /// Refuses a token if the home belongs to another cluster, to another kind of owner, or to another node.
 fn check_owner(home: &EnrolmentDirectory, token: &Token) -> Result<()> {
+    home.check_access()?;
     let path = quoted(&home.path().to_string_lossy());
     let Ok(CertificateFields { identity, .. }) = CertificateFields::read(&home.files().cert) else {
         return Ok(());
@@ -133,7 +134,8 @@ fn ask(token: &Token, redeem: Redeem) -> Result<(Reply, IpAddr)> {
         .or_else(|error| refuse(error.to_string()))?;
     let (mut began, mut has_told) = (Instant::now(), false);
     for address in token.addresses.iter().cycle() {
-        let answer = call(address, &tls, Kind::Redeem(redeem.clone()));
+        let answer =
+            call(address, &tls, Kind::Redeem(redeem.clone())).map_err(EnrolmentError::from);
         // A node with a large file takes minutes to start.
         if matches!(&answer, Err(EnrolmentError::NotNow(why)) if why == STARTING) {
             began = Instant::now();

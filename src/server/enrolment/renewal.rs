@@ -4,15 +4,15 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use packmaster_proto::entry::request::Kind;
-use packmaster_proto::entry::{Refresh, Reply};
+use packmaster_proto::entry::{Recover, Refresh, Reply, node_request};
 use slog::{Logger, info, warn};
 
-use super::call::call;
-use super::home::EnrolmentDirectory;
+use super::call::{CallError, CallResult, call, call_node};
+use super::home::{EnrolmentDirectory, failed};
 use super::{EnrolmentError, Result, refuse};
 use crate::config::host_and_port;
 use crate::security::issuing::{CertificateFields, TrustBundle, replace};
-use crate::security::{PemFilePaths, ReloadableTlsCredentials, entry};
+use crate::security::{LoadedTlsCredentials, PemFilePaths, ReloadableTlsCredentials, entry};
 
 /// How often nodes and proxies ask for a refresh. A revocation takes this long to reach them.
 pub(crate) const REFRESH_EVERY: Duration = Duration::from_secs(5);
@@ -40,45 +40,74 @@ pub(crate) fn take(home: &EnrolmentDirectory, reply: &Reply) -> Result<bool> {
 }
 
 /// Asks the node at this address for a refresh.
-pub(crate) fn ask(home: &EnrolmentDirectory, address: &str) -> Result<Reply> {
-    let (tls, lists) =
-        (entry::certified(&home.files().load()?), TrustBundle::read(&home.tls())?.lists());
-    Ok(call(
-        address,
-        &tls,
-        Kind::Refresh(Refresh { lists: if home.is_node() { lists } else { String::new() } }),
-    )?
-    .0)
+pub(crate) fn ask(home: &EnrolmentDirectory, address: &str) -> CallResult<Reply> {
+    let tls = entry::certified(&home.files().load()?);
+    let lists =
+        if home.is_node() { TrustBundle::read(&home.tls())?.lists() } else { String::new() };
+    Ok(call(address, &tls, Kind::Refresh(Refresh { lists }))?.0)
 }
 
-/// Asks the known members until one has the CA key. Returns whether there is a new certificate.
-fn refresh(home: &EnrolmentDirectory) -> Result<bool> {
-    let (mut waiting, mut asked) = (VecDeque::from(home.note()?.nodes), Vec::new());
-    let mut failure = EnrolmentError::NotNow("no reachable member has the CA key".to_owned());
-    while let Some(address) = waiting.pop_front().filter(|_| asked.len() < ADDRESSES_MAX) {
-        match ask(home, &address) {
+/// Sends this home's certificate to the node at this address, without proving that it has the key. The reply has a new
+/// certificate if the old one has expired and the node has the CA key.
+pub(crate) fn ask_anonymously(
+    home: &EnrolmentDirectory,
+    keys: &LoadedTlsCredentials,
+    address: &str,
+) -> CallResult<Reply> {
+    let file = home.files().cert;
+    let certificate = std::fs::read_to_string(&file).map_err(|source| failed(&file, source))?;
+    let tls = entry::anonymous(keys).or_else(|error| refuse(error.to_string()))?;
+    call_node(address, &tls, None, node_request::Kind::Recover(Recover { certificate }))
+}
+
+/// Asks the known members with `ask` until one has the CA key. Returns whether there is a new certificate.
+fn refresh(home: &EnrolmentDirectory, ask: impl Fn(&str) -> CallResult<Reply>) -> CallResult<bool> {
+    let mut waiting = VecDeque::from(home.note()?.nodes);
+    let mut tried = Vec::new();
+    let mut failure =
+        CallError::from(EnrolmentError::NotNow("no reachable member has the CA key".to_owned()));
+    let mut has_answer = false;
+    while tried.len() < ADDRESSES_MAX
+        && let Some(address) = waiting.pop_front()
+    {
+        match ask(&address) {
             Ok(mut reply) => {
                 reply.nodes.retain(|address| host_and_port(address).is_some());
                 if !reply.nodes.is_empty() {
                     home.change_note(|note| note.nodes.clone_from(&reply.nodes))?;
                 }
                 if !reply.is_elsewhere {
-                    return take(home, &reply);
+                    return Ok(take(home, &reply)?);
                 }
-                waiting = reply.nodes.into();
+                has_answer = true;
+                if !reply.nodes.is_empty() {
+                    waiting = reply.nodes.into();
+                }
             }
-            Err(error) => failure = error,
+            // A refusal says more than the silence of the next member.
+            Err(error) if is_refusal(&error) || !is_refusal(&failure) => failure = error,
+            Err(_) => {}
         }
-        asked.push(address);
-        waiting.retain(|address| !asked.contains(address));
+        tried.push(address);
+        waiting.retain(|address| !tried.contains(address));
     }
-    Err(failure)
+    match failure {
+        // The cluster still accepts this CA, so that address belongs to somebody else by now.
+        CallError::OtherAuthority(why) if has_answer => Err(EnrolmentError::NotNow(why).into()),
+        failure => Err(failure),
+    }
+}
+
+fn is_refusal(error: &CallError) -> bool {
+    matches!(error, CallError::OtherAuthority(_) | CallError::Other(EnrolmentError::Refused(_)))
 }
 
 /// For a command of an administrator: renews the certificate in this directory, if it is from an invitation and due.
 pub fn renew_if_due(files: &PemFilePaths) -> Result<()> {
     match EnrolmentDirectory::of(files) {
-        Some(home) if CertificateFields::read(&files.cert)?.is_due() => refresh(&home).map(drop),
+        Some(home) if CertificateFields::read(&files.cert)?.is_due() => {
+            Ok(refresh(&home, |address| ask(&home, address)).map(drop)?)
+        }
         _ => Ok(()),
     }
 }
@@ -87,10 +116,28 @@ pub fn renew_if_due(files: &PemFilePaths) -> Result<()> {
 pub(crate) fn keep(home: &EnrolmentDirectory, keys: &ReloadableTlsCredentials, log: &Logger) {
     let mut failures = FailureChangeLogger::default();
     loop {
-        let refreshed = refresh(home).and_then(|is_new| use_files(keys, is_new, log));
+        let refreshed = match refresh_proxy(home, &keys.get()) {
+            Ok(is_new) => use_files(keys, is_new, log),
+            Err(CallError::OtherAuthority(why)) => refuse(format!(
+                "{why}. If the CA was replaced while this proxy was away, it needs a new invitation. {}",
+                keys.get().replacement()
+            )),
+            Err(error) => Err(error.into()),
+        };
         failures.tell(refreshed, log);
         std::thread::sleep(REFRESH_EVERY);
     }
+}
+
+/// Like `refresh`, but also renews a certificate that has expired, which the nodes refuse in a handshake.
+fn refresh_proxy(home: &EnrolmentDirectory, keys: &LoadedTlsCredentials) -> CallResult<bool> {
+    if CertificateFields::read(&home.files().cert)?.is_valid_now() {
+        return refresh(home, |address| ask(home, address));
+    }
+    refresh(home, |address| {
+        let reply = ask_anonymously(home, keys, address)?;
+        Ok(Reply { is_elsewhere: reply.certificate.is_empty(), ..reply })
+    })
 }
 
 /// Reloads a renewed certificate at once for new connections, without waiting for the file watch to notice.

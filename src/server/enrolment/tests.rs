@@ -158,3 +158,30 @@ fn an_advertised_host_is_a_name_or_an_address() {
         assert!(address::advertised_host(given).is_err(), "{given}");
     }
 }
+
+#[test]
+fn the_certificate_of_an_old_disk_is_revoked_only_on_the_word_of_the_new_disk() {
+    let mut ledger = EnrolmentLedger::default();
+    // The revocations after a status in which n2 has `disk`, and has reported `serial` from `reporter`.
+    let mut revoked_after = |decisions, disk: &str, reporter: &str, serial: &str| {
+        let mut status = status::status(&testing::view(1));
+        status.decisions = decisions;
+        status.nodes[1].disk_id = Some(disk.to_owned());
+        let certificate = serde_json::json!({
+            "expires_seconds": 0, "days_left": 0, "file": "", "serial": serial, "disk_id": reporter
+        });
+        status.nodes[1].certificate = serde_json::from_value(certificate).unwrap();
+        ledger.follow(&status, 0);
+        Vec::from_iter(ledger.revoked.iter().cloned()).join(" ")
+    };
+    assert_eq!(revoked_after(1, "first", "first", "01"), "");
+    assert_eq!(revoked_after(2, "second", "second", "01"), "", "the new disk uses the certificate");
+    assert_eq!(revoked_after(2, "second", "third", "02"), "", "the state is behind the heartbeats");
+    assert_eq!(
+        revoked_after(3, "third", "second", "01"),
+        "",
+        "the last heartbeat is from the old disk"
+    );
+    assert_eq!(revoked_after(3, "third", "third", "02"), "01");
+    assert_eq!(revoked_after(1, "first", "first", "01"), "01", "the log is being replayed");
+}

@@ -138,6 +138,8 @@ impl CertificateWatch {
             name: keys.identity.name.clone(),
             serial: keys.serial.clone(),
             limited_by: keys.limited_by.clone().unwrap_or_default(),
+            // The core adds the disk.
+            ..CertificateReport::default()
         }
     }
 

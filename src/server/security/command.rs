@@ -90,7 +90,8 @@ enum Verb {
     /// Revoke all certificates of a member, administrator, proxy or client, or a single certificate
     #[command(after_help = "Example: packmaster cert revoke ann")]
     Revoke {
-        /// The name of a member, administrator, proxy or client, or a file with a single certificate
+        /// The name of a member, administrator, proxy or client, or the file or the serial number of a single
+        /// certificate
         #[arg(value_name = "NAME|FILE")]
         of: String,
     },

@@ -44,10 +44,19 @@ pub fn certified(keys: &LoadedTlsCredentials) -> Arc<ClientConfig> {
     Arc::new(config)
 }
 
-/// The client configuration for a node whose certificate the others refuse. It shows none, but still checks theirs.
+/// The client configuration for a caller whose certificate the nodes refuse. It shows none, but still checks theirs.
 pub(crate) fn anonymous(keys: &LoadedTlsCredentials) -> Result<Arc<ClientConfig>, Error> {
     let (cluster, trust) = (keys.identity.cluster.clone(), keys.trust.clone());
-    without_certificate(Arc::new(ClusterNodeVerifier { cluster, trust }))
+    without_certificate(Arc::new(ClusterNodeVerifier { cluster, trust, ignores_clock: false }))
+}
+
+/// Like `anonymous`, but whatever this host's clock says. It is only for reading the clock of another node.
+pub(crate) fn for_clock(keys: &LoadedTlsCredentials) -> Result<Arc<ClientConfig>, Error> {
+    without_certificate(Arc::new(ClusterNodeVerifier {
+        cluster: keys.identity.cluster.clone(),
+        trust: keys.trust.clone(),
+        ignores_clock: true,
+    }))
 }
 
 /// The client configuration for an invited caller. Accepts only `node`, certified by the CA with this fingerprint.
@@ -98,6 +107,7 @@ impl ServerCertVerifier for PinnedVerifier {
         let nodes = ClusterNodeVerifier {
             cluster: self.cluster.clone(),
             trust: TrustStore::new(roots, Vec::new())?,
+            ignores_clock: false,
         };
         let verified = nodes.verify_server_cert(certificate, &[], name, ocsp, now)?;
         match Identity::of(certificate) {

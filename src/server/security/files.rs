@@ -21,6 +21,10 @@ use super::verify::{self, TrustStore};
 use super::{SecurityError, words};
 use crate::system::wall_us;
 
+/// Comes before the remedy for an expired certificate.
+const CHECK_CLOCK: &str =
+    "Check the clock of this host first: the rest applies only if it is right";
+
 /// The paths of the PEM files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PemFilePaths {
@@ -96,28 +100,27 @@ impl PemFilePaths {
             }
             Err(Error::InvalidCertificate(CertificateError::ExpiredContext { .. }))
                 if is_present => {}
-            // A node that renews its own certificate must still start, to get a new certificate or to replace the CA.
+            // An invited node or proxy must still start, to get a new certificate or to replace the CA.
             Err(Error::InvalidCertificate(
                 CertificateError::ExpiredContext { .. }
                 | CertificateError::NotValidYetContext { .. },
-            )) if renews_itself && is_node => {}
+            )) if renews_itself && (is_node || identity.role == Role::Proxy) => {}
             Err(error @ Error::InvalidCertRevocationList(_)) => {
                 return Err(SecurityError::invalid(&self.lists(), words::of_own(&error)));
             }
             Err(error) => {
                 let (why, ca) = (words::of_own(&error), self.ca.display());
-                let is_spent = matches!(
-                    error,
-                    Error::InvalidCertificate(
-                        CertificateError::ExpiredContext { .. } | CertificateError::Revoked
-                    )
-                );
-                let remedy =
-                    is_spent.then(|| format!(". {}", replacement(&identity, renews_itself)));
-                return Err(in_cert(format!(
-                    "{why} (authorities: {ca}){}",
-                    remedy.unwrap_or_default()
-                )));
+                let replacement = replacement(&identity, renews_itself);
+                let remedy = match error {
+                    Error::InvalidCertificate(CertificateError::ExpiredContext { .. }) => {
+                        format!(". {CHECK_CLOCK}. {replacement}")
+                    }
+                    Error::InvalidCertificate(CertificateError::Revoked) => {
+                        format!(". {replacement}")
+                    }
+                    _ => String::new(),
+                };
+                return Err(in_cert(format!("{why} (authorities: {ca}){remedy}")));
             }
         }
         let client = verify::client(&trust, &identity.cluster, chain.clone(), key.clone_key());
@@ -175,6 +178,9 @@ impl LoadedTlsCredentials {
                 "Renew that CA, or change to a new CA: see guides/security.md".to_owned()
             }
         };
+        if self.days_left() < 0 {
+            return Some(format!("{when}. {CHECK_CLOCK}. {remedy}"));
+        }
         (self.days_left() < EXPIRES_SOON_DAYS).then(|| format!("{when}. {remedy}"))
     }
 }

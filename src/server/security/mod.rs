@@ -42,9 +42,10 @@ pub use permissions::Principal;
 pub use playground::{AdminCertSymlinks, published};
 pub use port::{AcceptedCallerKind, PortFiles, PortTls};
 pub use records::TlsRecordCodec;
-pub use revoke::revoke_removed;
+pub use revoke::{revoke_removed, revoke_replaced};
 pub use tool::{Credentials, Stream, TlsOption};
 pub use words::explain;
+pub(crate) use words::is_of_other_authority;
 
 /// What is wrong with a certificate, a key or their files. The text says what to do.
 #[derive(Debug, thiserror::Error)]

@@ -50,7 +50,7 @@ pub struct CertificateSubject {
 
 impl CertificateSubject {
     /// `text` is the name of a member or administrator with a certificate in `authority`, or a certificate's file, or
-    /// the directory that contains it.
+    /// the directory that contains it, or the serial number of a certificate that `authority` has issued.
     pub fn find(authority: &Path, text: &str) -> Result<CertificateSubject, SecurityError> {
         let of_name = |kind| authority.join(format!("{kind}-{text}")).join("cert.pem");
         let mut named = Vec::from(["node", "admin", "proxy", "client"].map(of_name));
@@ -66,6 +66,9 @@ impl CertificateSubject {
             [one] => (one.clone(), false),
             [] if Path::new(text).is_dir() => (Path::new(text).join("cert.pem"), true),
             [] if Path::new(text).exists() => (PathBuf::from(text), true),
+            [] if let Some(certificate) = issued_with_serial(authority, text) => {
+                return CertificateSubject::of(certificate, true);
+            }
             [] => {
                 return Err(SecurityError::Name(format!(
                     "there is no file {text:?}, and {} has no certificate with this name: `packmaster cert show` lists \
@@ -74,14 +77,21 @@ impl CertificateSubject {
                 )));
             }
         };
-        let certificate = pem::chain(&path)?.swap_remove(0);
+        CertificateSubject::of(pem::chain(&path)?.swap_remove(0), is_file)
+    }
+
+    /// The owner of `certificate`; with `is_single`, only this certificate of that owner.
+    fn of(
+        certificate: CertificateDer<'static>,
+        is_single: bool,
+    ) -> Result<CertificateSubject, SecurityError> {
         let validity = parse(&certificate)?.validity().clone();
         let valid_s = validity.not_after.timestamp() - validity.not_before.timestamp();
         let identity = Identity::of(&certificate)?;
         let hosts = hosts(&parse(&certificate)?);
         Ok(CertificateSubject {
             identity,
-            certificate: Some(certificate).filter(|_| is_file),
+            certificate: is_single.then_some(certificate),
             valid_s,
             hosts,
         })
@@ -209,6 +219,22 @@ pub fn revoke_removed(
     };
     Authority::open(directory)?.revoke(&owner)?;
     Ok(Some(directory.join(LISTS)))
+}
+
+/// Revokes the certificate of a replaced disk, if the CA in `directory` has issued one with this serial number. Returns
+/// the file of the new list; None if the directory has no such CA.
+pub fn revoke_replaced(directory: &Path, serial: &str) -> Result<Option<PathBuf>, SecurityError> {
+    let Some(certificate) = issued_with_serial(directory, serial) else { return Ok(None) };
+    Authority::open(directory)?.revoke(&CertificateSubject::of(certificate, true)?)?;
+    Ok(Some(directory.join(LISTS)))
+}
+
+fn issued_with_serial(authority: &Path, serial: &str) -> Option<CertificateDer<'static>> {
+    let has_serial = |certificate: &CertificateDer<'_>| {
+        parse(certificate)
+            .is_ok_and(|parsed| data_encoding::HEXLOWER.encode(parsed.raw_serial()) == serial)
+    };
+    certificates(&authority.join(ISSUED)).ok()?.into_iter().find(has_serial)
 }
 
 /// The directories of all certificates that a CA has issued, sorted by name.

@@ -8,6 +8,7 @@
 //! stays valid after the date of its next update: nobody publishes lists regularly for a few nodes.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
@@ -22,7 +23,7 @@ use rustls::{
     ServerConfig, SignatureScheme, version,
 };
 
-use super::identity::{Identity, Role};
+use super::identity::{Identity, Role, expires};
 
 /// The fastest algorithms come first, because the nodes of a starting cluster connect to each other many times.
 ///
@@ -123,7 +124,11 @@ pub fn client(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
 ) -> Result<Arc<ClientConfig>, Error> {
-    let nodes = ClusterNodeVerifier { cluster: cluster.to_owned(), trust: trust.clone() };
+    let nodes = ClusterNodeVerifier {
+        cluster: cluster.to_owned(),
+        trust: trust.clone(),
+        ignores_clock: false,
+    };
     let mut config = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&version::TLS13])?
         .dangerous()
@@ -139,6 +144,8 @@ pub fn client(
 pub(super) struct ClusterNodeVerifier {
     pub cluster: String,
     pub trust: TrustStore,
+    /// Checks a certificate as of its last valid second. Nothing but the time may be taken from such a connection.
+    pub ignores_clock: bool,
 }
 
 /// A valid certificate with a wrong name.
@@ -159,6 +166,12 @@ impl ServerCertVerifier for ClusterNodeVerifier {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        let now = match expires(certificate) {
+            Ok(end_s) if self.ignores_clock => {
+                UnixTime::since_unix_epoch(Duration::from_secs(end_s.unsigned_abs()))
+            }
+            _ => now,
+        };
         let mut chain = vec![certificate.clone()];
         chain.extend_from_slice(intermediates);
         self.trust.check_node(&chain, now)?;

@@ -5,11 +5,23 @@ use std::io;
 use rustls::{AlertDescription, CertRevocationListError, CertificateError, Error, OtherError};
 
 use super::verify::WrongName;
-use packmaster_core::admin::words::CERTIFICATE_REFUSED;
+use packmaster_core::admin::maintenance::clock_time;
+use packmaster_core::admin::words::{CERTIFICATE_REFUSED, REFUSED_AS_EXPIRED};
 
 /// Explains the error if it is a TLS error; otherwise None. "It" in the text is the other side.
 pub fn explain(error: &io::Error) -> Option<String> {
     error.get_ref()?.downcast_ref().map(of_tls)
+}
+
+/// Whether a handshake has failed because one side does not trust the CA of the other.
+pub(crate) fn is_of_other_authority(error: &io::Error) -> bool {
+    matches!(
+        error.get_ref().and_then(|inner| inner.downcast_ref()),
+        Some(
+            Error::InvalidCertificate(CertificateError::UnknownIssuer)
+                | Error::AlertReceived(AlertDescription::UnknownCA)
+        )
+    )
 }
 
 pub fn of_tls(error: &Error) -> String {
@@ -62,7 +74,13 @@ fn of_list(why: &CertRevocationListError) -> String {
 fn of_certificate(why: &CertificateError) -> String {
     use CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext};
     match why {
-        Expired | ExpiredContext { .. } => "has expired".to_owned(),
+        Expired => "has expired".to_owned(),
+        ExpiredContext { time, .. } => {
+            // Only the day is shown, so that a repeated failure has the same text.
+            let now = clock_time(time.as_secs().saturating_mul(1_000_000));
+            let day = now.split_once('T').map_or(&now[..], |(day, _)| day);
+            format!("has expired, unless the clock that shows {day} is wrong")
+        }
         CertificateError::Revoked => "was revoked".to_owned(),
         NotValidYet | NotValidYetContext { .. } => {
             "is not valid yet: check the clocks of both hosts".to_owned()
@@ -117,7 +135,9 @@ fn of_alert(alert: AlertDescription) -> String {
             format!("{CERTIFICATE_REFUSED}, which was not issued by a CA that it trusts")
         }
         AlertDescription::CertificateExpired => {
-            format!("{CERTIFICATE_REFUSED}, which has expired")
+            format!(
+                "{CERTIFICATE_REFUSED}{REFUSED_AS_EXPIRED}, unless the clock of its host is wrong"
+            )
         }
         AlertDescription::CertificateRevoked => {
             format!("{CERTIFICATE_REFUSED}, which was revoked")

@@ -1,12 +1,13 @@
-//! Revokes the certificate of a removed member, which would otherwise still admit its holder as a node.
+//! Revokes the certificate of a removed member or a replaced disk, which would otherwise still admit its holder as a
+//! node.
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use packmaster_core::admin::authority::{AuthorityStatus, running_holders};
-use packmaster_core::admin::model::Status;
+use packmaster_core::admin::model::{NodeStatus, Status};
 use packmaster_core::admin::shell::quoted;
-use packmaster_server::security::revoke_removed;
+use packmaster_server::security::{revoke_removed, revoke_replaced};
 
 use crate::client::Client;
 use crate::ctl::POLL;
@@ -31,10 +32,7 @@ pub(super) fn revoke(
     let serials = Vec::from_iter(
         before.nodes.iter().filter_map(|node| node.certificate.as_ref()?.serial.clone()),
     );
-    // The CA may be above the administrator's certificate, or in `certs`, where `packmaster cert` creates it.
-    let mut places = Vec::from_iter(own.and_then(Path::parent).map(Path::to_owned));
-    places.push(PathBuf::from("certs"));
-    places.retain(|place| place.join("ca.key").exists());
+    let places = authorities(own);
     let mut failure = String::new();
     // The member needs its certificate to hand over and to learn of its removal.
     if may_revoke && !places.is_empty() && has_left(client, member) {
@@ -42,11 +40,7 @@ pub(super) fn revoke(
             match revoke_removed(&place, name, &serials) {
                 Ok(None) => {}
                 Ok(Some(list)) => {
-                    let list = quoted(&list.to_string_lossy());
-                    return Some(format!(
-                        "Its certificate is revoked. Copy the list to every node:\n  scp {list} \
-                         HOST:/etc/packmaster/tls/"
-                    ));
+                    return Some(format!("Its certificate is revoked. {}", copy_list(&list)));
                 }
                 Err(error) => failure = format!(" ({error})"),
             }
@@ -59,10 +53,111 @@ pub(super) fn revoke(
     ))
 }
 
+/// Like `revoke`, for the old disk of `member`. `None` if there is nothing to revoke, as far as the cluster knows.
+pub(super) fn revoke_old_disk(
+    client: &Client,
+    member: &str,
+    before: &Status,
+    own: Option<&Path>,
+) -> Option<String> {
+    let node = before.node(member)?;
+    if let Some(authority) = &before.authority {
+        return Some(old_disk_of_own_authority(&node.name, before, authority));
+    }
+    let old = node.certificate.as_ref()?.serial.as_ref()?;
+    let advice = format!(
+        "run this on the host that has the CA directory (certs):\n  packmaster cert revoke {}",
+        quoted(old)
+    );
+    let Some(new) = serial_of_new_disk(client, node) else {
+        return Some(format!(
+            "The new disk has not reported its certificate yet. If it has a new one, {advice}"
+        ));
+    };
+    if new == *old {
+        return None;
+    }
+    let mut failure = String::new();
+    for place in authorities(own) {
+        match revoke_replaced(&place, old) {
+            Ok(None) => {}
+            Ok(Some(list)) => {
+                return Some(format!(
+                    "The certificate of the old disk is revoked. {}",
+                    copy_list(&list)
+                ));
+            }
+            Err(error) => failure = format!(" ({error})"),
+        }
+    }
+    Some(format!("The certificate of the old disk is still valid{failure}. To revoke it, {advice}"))
+}
+
+/// Waits until the member that was `before` reports a certificate from another disk.
+fn serial_of_new_disk(client: &Client, before: &NodeStatus) -> Option<String> {
+    let reported = || {
+        let status = client.status().ok()?;
+        let node = status.node(&before.name).filter(|node| node.disk_id != before.disk_id)?;
+        let certificate = node.certificate.as_ref()?;
+        // A node of 0.4.0 does not name its disk.
+        let is_new = if certificate.disk_id.is_some() {
+            certificate.disk_id == node.disk_id
+        } else {
+            node.in_step
+        };
+        if is_new { certificate.serial.clone() } else { None }
+    };
+    let began = Instant::now();
+    loop {
+        let serial = reported();
+        if serial.is_some() || began.elapsed() >= client.timeout() {
+            return serial;
+        }
+        std::thread::sleep(POLL);
+    }
+}
+
+/// The CA directories at hand: above the administrator's certificate, and `certs`, where `packmaster cert` creates one.
+fn authorities(own: Option<&Path>) -> Vec<PathBuf> {
+    let mut places = Vec::from_iter(own.and_then(Path::parent).map(Path::to_owned));
+    places.push(PathBuf::from("certs"));
+    places.retain(|place| place.join("ca.key").exists());
+    places
+}
+
+fn copy_list(list: &Path) -> String {
+    format!(
+        "Copy the list to every node:\n  scp {} HOST:/etc/packmaster/tls/",
+        quoted(&list.to_string_lossy())
+    )
+}
+
+fn old_disk_of_own_authority(member: &str, before: &Status, authority: &AuthorityStatus) -> String {
+    let has_key = running_holders(before).any(|node| node.name != member);
+    let when = if has_key { "automatically" } else { "when a member with the CA key runs" };
+    let mut text =
+        format!("The certificate of the old disk is revoked {when}, unless the new disk uses it.");
+    match &authority.holders[..] {
+        [only] if only == member => {
+            text += &format!(
+                "\nWarning: the old disk has the only copy of the CA key. Copy its directory `authority` to the new \
+                 disk of {member}. If you cannot, see \"The CA key is lost\" in guides/security.md."
+            );
+        }
+        holders if holders.iter().any(|name| name == member) => {
+            text += "\nWarning: the old disk has a copy of the CA key, which can still issue certificates for this \
+                cluster. If others can get that disk, see \"A key was stolen\" in guides/security.md.";
+        }
+        _ => {}
+    }
+    text
+}
+
 /// The outcome in a cluster of `serve` and `join`, where the members with the CA key revoke the certificate themselves.
 fn of_own_authority(member: &str, before: &Status, authority: &AuthorityStatus) -> String {
     let member = before.node(member).map_or(member, |node| &node.name);
-    let mut text = if running_holders(before).any(|node| node.name != member) {
+    // A running holder has passed its key on.
+    let mut text = if running_holders(before).next().is_some() {
         "Its certificate is revoked automatically.".to_owned()
     } else {
         "No other running member has the CA key, so its certificate is not revoked yet: see `packmaster \

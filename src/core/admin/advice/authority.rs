@@ -1,10 +1,14 @@
 //! Advice for a cluster with its own certificate authority (CA), whose certificates are not issued by hand.
 
 use super::{Advice, NodeLocation};
-use crate::admin::authority::{AuthorityStatus, lacks_ledger, report, running_holders};
+use crate::admin::authority::{
+    AuthorityStatus, CLOCKS_APART_S_MIN, clock_readings, differing_clocks, lacks_ledger, report,
+    running_holders,
+};
+use crate::admin::maintenance::clock_time;
 use crate::admin::model::{NodeStatus, Status};
 use crate::admin::view::ClusterView;
-use crate::admin::words::{CERTIFICATE_REFUSED, CERTIFICATE_REVOKED};
+use crate::admin::words::{CERTIFICATE_REFUSED, CERTIFICATE_REVOKED, REFUSED_AS_EXPIRED};
 use crate::types::NodeId;
 
 /// Replaces the advice that assumes certificates issued by hand, and adds what only a cluster with its own CA needs.
@@ -13,6 +17,10 @@ pub(super) fn add_advice(view: &ClusterView, status: &Status, given: &mut Vec<Ad
     *given = given.drain(..).filter_map(|advice| adapted(view, status, advice)).collect();
     given.dedup();
     let has_key = running_holders(status).next().is_some();
+    given.extend(inaccessible_copies(view, status, authority));
+    if differing_clocks(view).next().is_some() {
+        return put_clocks_first(view, given);
+    }
     if authority.changing && has_key {
         let nodes = status.nodes.iter().filter(|node| is_left_behind(status, authority, node));
         // A node that runs on a new disk has been invited already.
@@ -24,6 +32,14 @@ pub(super) fn add_advice(view: &ClusterView, status: &Status, given: &mut Vec<Ad
         given.splice(..0, left.into_iter().map(|at| Advice::InviteAgain { at, why: why.into() }));
     } else if has_key {
         given.extend(second_copy(view, status, authority));
+    } else if !authority.inaccessible.is_empty() {
+        given.retain(|advice| !matches!(advice, Advice::ReplaceAuthority { .. }));
+    } else if let Some(own) = status.own().filter(|own| has_expired(own))
+        && !is_time_confirmed(view, status)
+    {
+        let otherwise = "start the member that has the CA key, which renews the certificate. If that key is lost, see \
+            \"The CA key is lost\" in guides/security.md";
+        given.splice(..0, at(view, own).map(|at| check_date(view, at, "has expired", otherwise)));
     } else if status.own().is_some_and(has_expired) {
         let why = format!(
             "the certificate of {} has expired, and no running member has the CA key. Start the member that has \
@@ -43,6 +59,16 @@ fn adapted(view: &ClusterView, status: &Status, advice: Advice) -> Option<Advice
     let is_enrolled = |node: &&NodeStatus| report(view, NodeId(node.id)).is_some();
     let enrolled = |at: &NodeLocation| status.node(&at.name).filter(is_enrolled);
     Some(match advice {
+        Advice::RenewAuthority { at, .. }
+            if enrolled(&at).is_some_and(has_expired) && !is_time_confirmed(view, status) =>
+        {
+            check_date(
+                view,
+                at,
+                "depends on a CA that has expired",
+                "this command shows what to do",
+            )
+        }
         Advice::RenewAuthority { at, why } if enrolled(&at).is_some() => {
             Advice::ReplaceAuthority { why: format!("the certificate of {} {why}", at.name) }
         }
@@ -66,7 +92,14 @@ fn adapted(view: &ClusterView, status: &Status, advice: Advice) -> Option<Advice
             if let Some((_, reason)) = why.split_once(CERTIFICATE_REFUSED)
                 && let Some(own) = status.own().filter(is_enrolled) =>
         {
-            let at = at(view, own).filter(|_| !has_expired(own))?;
+            if has_expired(own) {
+                return None;
+            }
+            // Only the other side's clock says that the certificate has expired.
+            if reason.starts_with(REFUSED_AS_EXPIRED) {
+                return Some(advice);
+            }
+            let at = at(view, own)?;
             Advice::InviteAgain { at, why: format!("is refused by the others{reason}") }
         }
         Advice::CheckConfiguration { at, why }
@@ -82,6 +115,68 @@ fn adapted(view: &ClusterView, status: &Status, advice: Advice) -> Option<Advice
         Advice::AskIt { at } if at.process.is_none() => Advice::Start { at },
         other => other,
     })
+}
+
+/// Advice for the members that cannot use their copy of the CA key because of its owner or its mode.
+fn inaccessible_copies(
+    view: &ClusterView,
+    status: &Status,
+    authority: &AuthorityStatus,
+) -> Vec<Advice> {
+    let nodes = authority.inaccessible.iter().filter_map(|name| status.node(name));
+    let advice = |node: &NodeStatus| {
+        let why = format!(
+            "cannot use its copy of the CA key: {}. The directory `authority` and its files must belong to the user \
+             that runs the node, and only that user may read ca.key",
+            report(view, NodeId(node.id))?.key_error
+        );
+        Some(Advice::LookAtDirectory { at: at(view, node)?, why })
+    };
+    nodes.filter(|node| node.answering).filter_map(advice).collect()
+}
+
+/// Members run, but cannot connect because their clocks differ. Names the clocks that differ from most, and drops the
+/// advice that takes those members or their certificates for lost.
+fn put_clocks_first(view: &ClusterView, given: &mut Vec<Advice>) {
+    let read = Vec::from_iter(clock_readings(view).map(|reading| (reading.ahead_s, reading.node)));
+    let is_read = |at: &NodeLocation| read.iter().any(|(_, id)| view.name(NodeId(*id)) == at.name);
+    given.retain(|advice| match advice {
+        Advice::Start { at } | Advice::AskIt { at } => !is_read(at),
+        Advice::InviteAgain { .. }
+        | Advice::ReplaceAuthority { .. }
+        | Advice::AcceptLoss { .. }
+        | Advice::Rescue { .. } => false,
+        _ => true,
+    });
+    let ids = view.state.members.iter().map(|member| member.id);
+    let connected = ids.filter(|id| view.fresh_beat(NodeId(*id)).is_some()).map(|id| (0, id));
+    let mut clocks = Vec::from_iter(connected.chain(read));
+    clocks.sort_unstable();
+    // Of two clocks, the later one is named, since that one makes certificates expire.
+    let median_s = clocks[(clocks.len() - 1) / 2].0;
+    let wrong = clocks.into_iter().filter_map(|(ahead_s, id)| {
+        let ahead_s = ahead_s.saturating_sub(median_s);
+        let at = NodeLocation::new(view, view.member(NodeId(id))?);
+        (ahead_s.unsigned_abs() > CLOCKS_APART_S_MIN).then_some(Advice::CheckClock { at, ahead_s })
+    });
+    given.splice(..0, wrong);
+}
+
+/// Whether another member's clock agrees with the time by which the answering node judges certificates.
+fn is_time_confirmed(view: &ClusterView, status: &Status) -> bool {
+    let is_in_doubt = view.beat(view.own).is_some_and(|beat| !beat.report().clock_doubt.is_empty());
+    let is_connected = status.nodes.iter().any(|node| node.answering && node.id != view.own.0);
+    !is_in_doubt && (is_connected || clock_readings(view).any(|reading| reading.ahead_s == 0))
+}
+
+/// Advice for a certificate that may have expired only by a wrong clock.
+fn check_date(view: &ClusterView, at: NodeLocation, problem: &str, otherwise: &str) -> Advice {
+    let why = format!(
+        "the clock shows {}, and by that time its certificate {problem}. If the clock is wrong, correct it. Otherwise \
+         {otherwise}",
+        clock_time(view.now_wall_us)
+    );
+    Advice::CheckConfiguration { at, why }
 }
 
 fn at(view: &ClusterView, node: &NodeStatus) -> Option<NodeLocation> {

@@ -137,6 +137,10 @@ pub struct NodeStatus {
     /// The certificate that the node presents to other nodes and to `ctl`; `null` without TLS.
     #[serde(default)]
     pub certificate: Option<CertificateStatus>,
+    /// The peer address of a second process that has claimed to be this member while the member answered. Only an
+    /// administrator can move the member there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy_address: Option<String>,
 }
 
 /// The protocol versions and the data format that a node's binary supports.
@@ -175,6 +179,10 @@ pub struct CertificateStatus {
     /// Its serial number, in hexadecimal.
     #[serde(default)]
     pub serial: Option<String>,
+    /// The disk from which the node has reported the certificate. Just after `ctl member replace`, it is still the old
+    /// disk.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk_id: Option<String>,
 }
 
 /// Something unusual about a node.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Facts, Finding, read_log};
 use crate::admin::advice::Advice;
-use crate::admin::authority::running_holders;
+use crate::admin::authority::{differing_clocks, running_holders};
 use crate::admin::certificate::{EXPIRES_SOON_DAYS, expiry_text};
 use crate::admin::model::NodeStatus;
 
@@ -18,7 +18,10 @@ fn is_new_authority(advice: &Advice) -> bool {
 /// Only a cluster that issues its own certificates needs the key.
 pub(super) fn ca_key_missing(facts: &Facts<'_>) -> Vec<Finding> {
     let Some(authority) = &facts.status.authority else { return Vec::new() };
-    if running_holders(facts.status).next().is_some() {
+    // A member that a wrong clock keeps away may have the key.
+    if running_holders(facts.status).next().is_some()
+        || differing_clocks(facts.view).next().is_some()
+    {
         return Vec::new();
     }
     let (place, advice) = match authority.holders.first() {
@@ -26,6 +29,9 @@ pub(super) fn ca_key_missing(facts: &Facts<'_>) -> Vec<Finding> {
             format!(" (it is on {})", authority.holders.join(" and ")),
             facts.advice_or(|advice| advice.node() == Some(holder), SHOW_HOLDERS),
         ),
+        None if let Some(name) = authority.inaccessible.first() => {
+            (String::new(), facts.advice_about(name))
+        }
         None => (String::new(), facts.advice_or(is_new_authority, SHOW_HOLDERS)),
     };
     let text = format!(

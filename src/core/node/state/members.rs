@@ -77,6 +77,7 @@ pub struct ReportedMemberAddress {
 impl UnconfirmedMembership {
     getters!(ref newcomers: BTreeMap<NodeId, (MemberMessage, Now)>);
     getters!(ref hinted: BTreeMap<NodeId, MemberMessage>);
+    getters!(ref twins: BTreeMap<NodeId, String>);
 
     /// A node that is no member wants to connect.
     fn on_newcomer(&mut self, member: MemberMessage, now: Now) {

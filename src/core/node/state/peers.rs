@@ -192,7 +192,8 @@ pub fn on_enrolment(report: EnrolmentReport, cx: &mut Context) {
     cx.heartbeat_soon();
 }
 
-pub fn on_certificate(report: CertificateReport, cx: &mut Context) {
+pub fn on_certificate(mut report: CertificateReport, cx: &mut Context) {
+    report.disk_uuid = cx.setup.disk_uuid.to_vec().into();
     cx.peers.certificate = Some(report);
     cx.heartbeat_soon();
 }

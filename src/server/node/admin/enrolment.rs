@@ -1,14 +1,17 @@
 //! Enrolment in a node that `serve` or `join` has created. It answers the `requests` of administrators and the
 //! `callers` of the enrolment endpoint, keeps certificates current in the `background`, and has the node admitted
 //! (`joining`). `sharing` merges its ledger with those of the other members. `recovery` and `moving` bring the node
-//! back when the members refuse it or cannot find it. The `console` says when the node is ready.
+//! back when the members refuse it or cannot find it, and `clocks` finds out whether a wrong clock is the reason.
+//! `removal` keeps the CA key in the cluster. The `console` says when the node is ready.
 
 mod background;
 mod callers;
+mod clocks;
 mod console;
 mod joining;
 mod moving;
 mod recovery;
+mod removal;
 mod requests;
 mod sharing;
 
@@ -24,6 +27,8 @@ use packmaster_core::admin::authority::running_holders;
 use packmaster_core::admin::model::{NodeStatus, Status};
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{self, AdminRequest, Outcome};
+use packmaster_proto::control::ClockReading;
+pub(super) use removal::remove_member;
 pub(super) use requests::answer_administrator;
 use slog::Logger;
 use tokio::sync::{mpsc, oneshot};
@@ -59,6 +64,8 @@ pub(crate) struct EnrolmentService {
     copies: Mutex<BTreeSet<(u64, String)>>,
     /// The addresses at which this node has reached nodes that join, by their names.
     reached: Mutex<BTreeMap<String, String>>,
+    /// The clocks of the members that run, but have no connection with this node.
+    clocks: Mutex<Vec<ClockReading>>,
     moves: (mpsc::Sender<Move>, tokio::sync::Mutex<mpsc::Receiver<Move>>),
     /// Held while an order is carried out. `refusing` is held while a wrong token waits for its refusal.
     ordering: tokio::sync::Mutex<()>,
@@ -94,6 +101,7 @@ impl EnrolmentService {
             announced: Mutex::default(),
             copies: Mutex::default(),
             reached: Mutex::default(),
+            clocks: Mutex::default(),
             moves: (sender, receiver.into()),
             ordering: Default::default(),
             refusing: Default::default(),

@@ -96,6 +96,7 @@ fn cluster_view(own: &Beat, cx: &Context) -> ClusterView {
     view.newcomers = asking.map(|(member, _)| member.clone()).collect();
     let moved = waiting_elsewhere(cx).filter(|(_, moved)| !moved.certified);
     view.moved = moved.map(|(member, moved)| (member.id, moved.peer.clone())).collect();
+    view.copies.clone_from(cx.members.twins());
     view.heard = heard;
     view
 }

@@ -223,6 +223,10 @@ pub(super) fn ask_remove_member(
     if !remove.force {
         survives_without(id, name, own, cx)?;
     }
+    let is_given_up = remove.force && id != cx.setup.id && !peers::is_heard(id, cx);
+    if !remove.dry_run && !is_given_up {
+        keeps_ca_key(id, name, cx)?;
+    }
     let (node, after, reason) = (id.0, seen.members_changed, remove.reason.clone());
     let kind = CommandKind::MemberLeaves(MemberLeaves { node, asked_by, after, reason });
     if remove.dry_run {
@@ -230,6 +234,25 @@ pub(super) fn ask_remove_member(
     } else {
         Ok(AdminRequestPlan::For(kind))
     }
+}
+
+/// Refuses to remove the last member with the CA key. The node that was asked has normally passed the key on
+/// (`key_handover`), but only the leader can tell if two removals each rely on the other's member.
+fn keeps_ca_key(id: NodeId, name: &str, cx: &Context) -> Result<(), Rejection> {
+    let keeps_key = |id: NodeId| {
+        let report = if id == cx.setup.id {
+            cx.peers.enrolment()
+        } else {
+            cx.peers.health().beat(id).and_then(|beat| beat.report().enrolment.as_ref())
+        };
+        report.is_some_and(|report| report.has_key) && !cx.control.is_leaving(id)
+    };
+    if !keeps_key(id) || cx.control.members().any(|other| other.id != id && keeps_key(other.id)) {
+        return Ok(());
+    }
+    Err(Rejection::soon(format!(
+        "{name} alone has the CA key. Copy the key first: packmaster ctl authority --copy-to NODE"
+    )))
 }
 
 pub(super) fn ask_set_member(

@@ -15,7 +15,9 @@ use tokio::time::{Instant, sleep};
 
 use super::console::ReadinessPrinter;
 use super::joining::JoinProgressBar;
-use super::{EnrolmentService, ask_core, moving, other_holders, others, recovery, sharing, status};
+use super::{
+    EnrolmentService, ask_core, clocks, moving, other_holders, others, recovery, sharing, status,
+};
 use crate::config::{OneOrMore, host_and_port};
 use crate::enrolment::ledger::EnrolmentLedger;
 use crate::enrolment::renewal::{self, FailureChangeLogger, REFRESH_EVERY};
@@ -43,6 +45,7 @@ pub(in crate::node) async fn run_background(
     let (mut settings, mut console) = (note.settings, Some(ReadinessPrinter::new()));
     let (mut reported, mut failures) = (EnrolmentReport::default(), FailureChangeLogger::default());
     let (began, mut refreshed) = (Instant::now(), None::<(Instant, _)>);
+    failures.tell(this.blocking(|this| lock(&this.issuer).resume_storing_key()).await, &this.log);
     loop {
         if let Some(report) = this.blocking(report).await.ok().filter(|report| *report != reported)
         {
@@ -110,12 +113,19 @@ fn report(this: &EnrolmentService) -> Result<EnrolmentReport> {
     let used = original.filter(|original| original.is_used());
     let issuer = lock(&this.issuer);
     let has_key = issuer.has_key();
+    let key_error = if has_key { None } else { issuer.key_error() };
+    let certificate = CertificateFields::read(&this.home.files().cert)?;
+    let mut clocks = lock(&this.clocks).clone();
+    // An agreeing clock confirms an expiry, which the core may still know of after the renewal.
+    clocks.retain(|reading| reading.ahead_s != 0 || !certificate.is_valid_now());
     Ok(EnrolmentReport {
         authority: HEXLOWER.encode(&bundle.newest().fingerprint),
         since_s: u64::try_from(bundle.newest().since).unwrap_or(0),
         has_key,
-        key_error: if has_key { String::new() } else { issuer.key_error().unwrap_or_default() },
-        is_certified: CertificateFields::read(&this.home.files().cert)?.is_from(bundle.newest()),
+        key_is_damaged: key_error.is_some() && !issuer.is_key_inaccessible(),
+        key_error: key_error.unwrap_or_default(),
+        clocks,
+        is_certified: certificate.is_from(bundle.newest()),
         trusts_older: bundle.has_older(),
         original_used: used
             .map(|used| used.path.to_string_lossy().into_owned())
@@ -154,6 +164,7 @@ fn stay_reachable(this: &EnrolmentService, status: &Status, to_core: &InputSende
         this.home.mark_removed()?;
         to_core.put(Input::Stop);
     }
+    clocks::read_all(this, status);
     moving::announce(this, status).and(is_removed.map(drop))
 }
 
@@ -174,7 +185,7 @@ pub(super) fn refresh(this: &EnrolmentService, status: &Status) -> Result<()> {
     } else if others.is_empty() {
         return Err(EnrolmentError::NotNow("no reachable member has the CA key".to_owned()));
     }
-    let ask = |node: &&NodeStatus| {
+    let ask = |node: &&NodeStatus| -> Result<()> {
         let reply = renewal::ask(&this.home, &node.addresses.peer)?;
         // Take the lock, since `ctl authority --replace` writes the same files.
         let _turn = lock(&this.issuer);

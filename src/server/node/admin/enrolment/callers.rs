@@ -15,7 +15,8 @@ use slog::info;
 
 use super::requests::carry_out_here;
 use super::{EnrolmentService, addresses, ask_core, moving, recovery, sharing, status};
-use crate::enrolment::ledger::EnrolmentLedger;
+use crate::enrolment::call::CallError;
+use crate::enrolment::ledger::{EnrolmentLedger, now_s};
 use crate::enrolment::token::role_name;
 use crate::enrolment::{EnrolmentError, Result, refuse};
 use crate::node::admin::admin_gateway::AdminGateway;
@@ -89,6 +90,9 @@ async fn answer(
         this.blocking(move |this| sharing::share(this, &status, false)).await?;
         return Ok(Reply { nodes, ..reply });
     }
+    if let EnrolmentMessage::Node(node_request::Kind::ReadClock(_)) = call {
+        return Ok(Reply { now_s: now_s(), ..Reply::default() });
+    }
     if let EnrolmentMessage::Node(node_request::Kind::Recover(recover)) = call {
         let status = status(gateway).await?;
         return this
@@ -152,8 +156,13 @@ async fn answer_with_key(
         }
         Kind::Admit(_) if is_node => admit(this, gateway, caller).await?,
         Kind::Order(order) if is_node => {
-            let json = this.blocking(move |this| carry_out_here(this, &order, &status)).await?;
-            Reply { json: json.to_string().into(), ..Reply::default() }
+            match this.blocking(move |this| Ok(carry_out_here(this, &order, &status))).await? {
+                Ok(json) => Reply { json: json.to_string().into(), ..Reply::default() },
+                Err(CallError::Unanswered(refused)) => {
+                    Reply { refused, may_pass: true, is_unknown: true, ..Reply::default() }
+                }
+                Err(error) => return Err(error.into()),
+            }
         }
         _ => return refuse(UNKNOWN),
     };

@@ -67,6 +67,7 @@ fn ask(home: &EnrolmentDirectory, peer: &str) -> Result<()> {
         // A member that runs 0.3.0 refuses the call-back request. It is still asked for admission.
         if let Err(error @ EnrolmentError::NotNow(_)) =
             call_node(address, &tls, None, node_request::Kind::CallBack(call_back))
+                .map_err(EnrolmentError::from)
         {
             failure.get_or_insert(error);
             continue;
@@ -74,7 +75,7 @@ fn ask(home: &EnrolmentDirectory, peer: &str) -> Result<()> {
         match call(address, &tls, Kind::Admit(Admit {})) {
             Ok((reply, _)) if reply.is_elsewhere => {}
             Ok(_) => return Ok(()),
-            Err(error) => _ = failure.get_or_insert(error),
+            Err(error) => _ = failure.get_or_insert(error.into()),
         }
     }
     let none = || EnrolmentError::NotNow("the inviting node no longer has the CA key".to_owned());

@@ -88,7 +88,8 @@ pub(super) async fn call_back(
     if node.answering && !is_joining {
         lock(&this.copies).insert((node.id, peer.clone()));
     }
-    if node.answering || this.is_copy(node.id, &peer) {
+    // The core knows of the copies that have connected without an announcement.
+    if node.answering || this.is_copy(node.id, &peer) || node.copy_address.as_ref() == Some(&peer) {
         if !is_joining {
             warn!(this.log, "a copy of a member has announced itself, and is ignored. If the member has moved there, \
                 use `packmaster ctl member set --peer`"; "member" => &node.name, "address" => &peer);

@@ -1,33 +1,26 @@
 //! A node whose certificate the other members refuse contacts them anonymously, to find out whether the certificate has
-//! expired and can be renewed, or whether the node was removed.
+//! expired and can be renewed, or whether the node was removed. A proxy with an expired certificate does the same.
 
 use packmaster_core::admin::model::Status;
-use packmaster_proto::entry::node_request::Kind;
-use packmaster_proto::entry::{Recover, Reply};
+use packmaster_proto::entry::Reply;
 
 use super::{EnrolmentService, others};
-use crate::enrolment::call::call_node;
-use crate::enrolment::home::failed;
 use crate::enrolment::ledger::EnrolmentLedger;
 use crate::enrolment::{EnrolmentError, Result, refuse, renewal};
-use crate::security::entry;
 use crate::security::issuing::CertificateFields;
 use crate::system::lock;
 
 /// If this node's certificate is invalid or no member answers, asks the other members anonymously. Returns whether this
 /// node was removed.
 pub(super) fn ask(this: &EnrolmentService, status: &Status) -> Result<bool> {
-    let file = this.home.files().cert;
-    let certificate = std::fs::read_to_string(&file).map_err(|source| failed(&file, source))?;
-    let is_valid = CertificateFields::parse(&certificate)?.is_valid_now();
+    let is_valid = CertificateFields::read(&this.home.files().cert)?.is_valid_now();
     if is_valid && others(status).any(|node| node.answering) {
         return Ok(false);
     }
-    let tls = entry::anonymous(&this.keys.get()).or_else(|error| refuse(error.to_string()))?;
     let mut refusal = None;
     for node in others(status) {
-        let request = Kind::Recover(Recover { certificate: certificate.clone() });
-        match call_node(&node.addresses.peer, &tls, None, request) {
+        let reply = renewal::ask_anonymously(&this.home, &this.keys.get(), &node.addresses.peer);
+        match reply.map_err(EnrolmentError::from) {
             Ok(reply) if reply.is_removed => return Ok(true),
             Ok(reply) if !reply.certificate.is_empty() => {
                 let _turn = lock(&this.issuer);

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use packmaster_core::admin::authority::{lacks_ledger, running_holders};
+use packmaster_core::admin::authority::{lacks_ledger, removal_of_lost_holder, running_holders};
 use packmaster_core::admin::model::{NodeStatus, Status};
-use packmaster_core::admin::shell::{printable, quoted};
+use packmaster_core::admin::shell::printable;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest, Outcome, SetMember};
 use packmaster_proto::control::MemberChange;
@@ -20,10 +20,11 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    EnrolmentService, ask_core, background, certified_name, other_holders, others, sharing, status,
+    EnrolmentService, ask_core, background, certified_name, clocks, other_holders, others, sharing,
+    status,
 };
 use crate::config::host_and_port;
-use crate::enrolment::call::{call, call_node};
+use crate::enrolment::call::{CallError, CallResult, call, call_node};
 use crate::enrolment::ledger::{EnrolmentLedger, now_s};
 use crate::enrolment::{EnrolmentError, Result, address, refuse};
 use crate::node::admin::admin_gateway::AdminGateway;
@@ -43,7 +44,7 @@ pub(in crate::node) async fn answer_administrator(
     let order = Order { asked_by: request.asked_by.clone(), ..order.clone() };
     let done = match gateway.enrolment() {
         Some(this) => carry_out(this, gateway, order).await,
-        None => refuse(
+        None => refuse_order(
             "this node was configured by hand, and has no CA of its own: issue certificates with `packmaster cert` \
              (guides/by-hand.md). Invitations work only in clusters created with `packmaster serve`",
         ),
@@ -51,17 +52,24 @@ pub(in crate::node) async fn answer_administrator(
     let reply = AdminReply { id: request.id, ..AdminReply::default() };
     match done {
         Ok(json) => AdminReply { json: json.to_string().into(), ..reply },
+        Err(CallError::Unanswered(message)) => {
+            AdminReply { outcome: Outcome::Unknown.into(), message, ..reply }
+        }
         Err(error) => {
             AdminReply { outcome: Outcome::Refused.into(), message: error.to_string(), ..reply }
         }
     }
 }
 
+fn refuse_order<T>(why: impl Into<String>) -> CallResult<T> {
+    Ok(refuse(why)?)
+}
+
 async fn carry_out(
     this: &Arc<EnrolmentService>,
     gateway: &AdminGateway,
     order: Order,
-) -> Result<Value> {
+) -> CallResult<Value> {
     let _turn = this.ordering.lock().await;
     if let Some(Kind::Invite(invite)) = &order.kind {
         become_reachable(this, gateway, &invite.advertise, &order.asked_by).await?;
@@ -71,33 +79,66 @@ async fn carry_out(
         !needs_key || !lacks_member(status, &order.copy_key_to)
     })
     .await?;
-    this.blocking(move |this| {
-        if !needs_key || lock(&this.issuer).has_key() {
-            return match (carry_out_here(this, &order, &status)?, &order.kind) {
-                (Value::Bool(false), Some(Kind::Withdraw(name))) => refuse(format!(
-                    "no invitation has the name {name:?}: see `packmaster invite --list`"
-                )),
-                (answer, _) => Ok(answer),
-            };
-        }
-        // A member of 0.3.0 knows fewer orders, and does not share its invitations.
-        match other_holders(&status).min_by_key(|node| lacks_ledger(node)) {
-            Some(holder) if lacks_ledger(holder) && order.kind.is_none() => refuse(format!(
-                "{} has the CA key, and runs an older release: upgrade it first",
-                holder.name
+    this.blocking(move |this| Ok(route(this, &order, needs_key, &status))).await?
+}
+
+/// Carries the order out on this node, or on one that has the CA key.
+fn route(
+    this: &EnrolmentService,
+    order: &Order,
+    needs_key: bool,
+    status: &Status,
+) -> CallResult<Value> {
+    if !needs_key || lock(&this.issuer).has_key() {
+        return match (carry_out_here(this, order, status)?, &order.kind) {
+            (Value::Bool(false), Some(Kind::Withdraw(name))) => refuse_order(format!(
+                "no invitation has the name {name:?}: see `packmaster invite --list`"
             )),
-            Some(holder) => pass_on(this, &order, holder),
-            None => no_holder(&status),
+            (answer, _) => Ok(answer),
+        };
+    }
+    // A member of 0.3.0 knows fewer orders, and does not share its invitations.
+    match other_holders(status).min_by_key(|node| lacks_ledger(node)) {
+        Some(holder) if lacks_ledger(holder) && order.kind.is_none() => refuse_order(format!(
+            "{} has the CA key, and runs an older release: upgrade it first",
+            holder.name
+        )),
+        Some(holder) => pass_on(this, order, holder),
+        None => {
+            check_key_access(this, status)?;
+            clocks::check(this, status)?;
+            Ok(no_holder(status)?)
         }
-    })
-    .await
+    }
+}
+
+/// Fails if the CA key is not lost, but a running member cannot use it because of the owner or the mode of a file.
+fn check_key_access(this: &EnrolmentService, status: &Status) -> Result<()> {
+    let issuer = lock(&this.issuer);
+    if let Some(why) = issuer.key_error()
+        && issuer.is_key_inaccessible()
+    {
+        return refuse(format!(
+            "{} cannot use its copy of the CA key: {why}. Correct the owner or the mode, and repeat this command",
+            status.answered_by
+        ));
+    }
+    let names = status.authority.as_ref().map_or(&[][..], |authority| &authority.inaccessible);
+    match others(status).find(|node| node.answering && names.contains(&node.name)) {
+        Some(node) => refuse(format!(
+            "{} cannot use its copy of the CA key, because of the owner or the mode of its files. `packmaster status` \
+             names the file. Correct that, and repeat this command",
+            node.name
+        )),
+        None => Ok(()),
+    }
 }
 
 pub(super) fn carry_out_here(
     this: &EnrolmentService,
     order: &Order,
     status: &Status,
-) -> Result<Value> {
+) -> CallResult<Value> {
     let (log, asked_by) = (&this.log, &order.asked_by);
     let old_holders = || other_holders(status).filter(|node| lacks_ledger(node));
     let json = match &order.kind {
@@ -129,6 +170,10 @@ pub(super) fn carry_out_here(
             Ok(is_known.into())
         }
         Some(Kind::Replace(_)) => {
+            clocks::check(this, status)?;
+            if !order.force && running_holders(status).next().is_none() {
+                check_key_access(this, status)?;
+            }
             // Afterwards nobody fetches the old CA's revocation list. Its key may be lost, so this may fail.
             sharing::share(this, status, true)?;
             let _ = background::refresh(this, status);
@@ -147,33 +192,34 @@ pub(super) fn carry_out_here(
             info!(log, "revoked certificates"; "of" => printable(&order.revoke), "asked_by" => asked_by);
             Ok(Value::Null)
         }
-        None => return refuse("this node does not support that request"),
+        None => return refuse_order("this node does not support that request"),
     };
     Ok(json.expect("texts are always representable"))
 }
 
-fn copy_key(this: &EnrolmentService, name: &str, status: &Status) -> Result<()> {
+fn copy_key(this: &EnrolmentService, name: &str, status: &Status) -> CallResult<()> {
     let node = match status.node(name) {
         None => {
-            return refuse(format!(
+            return refuse_order(format!(
                 "no member has the name {name:?}: see `packmaster ctl member list`"
             ));
         }
         Some(node) if node.name == status.answered_by => return Ok(()),
         Some(node) if !node.answering => {
-            return refuse(format!("{name} does not answer: start it first"));
+            return refuse_order(format!("{name} does not answer: start it first"));
         }
         Some(node) if !node.raft_voter => {
-            return refuse(format!("{name} is not a voter, and only voters get the CA key"));
+            return refuse_order(format!("{name} is not a voter, and only voters get the CA key"));
         }
         Some(node) if lacks_ledger(node) => {
-            return refuse(format!("{name} runs an older release: upgrade it first"));
+            return refuse_order(format!("{name} runs an older release: upgrade it first"));
         }
         Some(node) => node,
     };
     let request = node_request::Kind::StoreCaKey(CaKey { key: lock(&this.issuer).key()? });
     let tls = entry::certified(&this.keys.get());
-    call_node(&node.addresses.peer, &tls, Some(certified_name(node)), request).map(drop)
+    let reply = call_node(&node.addresses.peer, &tls, Some(certified_name(node)), request);
+    reply.map(drop).map_err(|error| explain_failure(error, node, "packmaster ctl authority"))
 }
 
 fn revoke(this: &EnrolmentService, name: &str, force: bool, status: &Status) -> Result<()> {
@@ -204,17 +250,38 @@ fn revoke(this: &EnrolmentService, name: &str, force: bool, status: &Status) -> 
     Ok(())
 }
 
-pub(super) fn pass_on(this: &EnrolmentService, order: &Order, node: &NodeStatus) -> Result<Value> {
-    let (tls, request) = (entry::certified(&this.keys.get()), request::Kind::Order(order.clone()));
-    serde_json::from_slice(&call(&node.addresses.peer, &tls, request)?.0.json)
-        .or_else(|_| refuse(format!("{} no longer has the CA key", node.name)))
+pub(super) fn pass_on(
+    this: &EnrolmentService,
+    order: &Order,
+    node: &NodeStatus,
+) -> CallResult<Value> {
+    let tls = entry::certified(&this.keys.get());
+    let check =
+        if order.kind.is_some() { "packmaster invite --list" } else { "packmaster ctl authority" };
+    let (reply, _) = call(&node.addresses.peer, &tls, request::Kind::Order(order.clone()))
+        .map_err(|error| explain_failure(error, node, check))?;
+    serde_json::from_slice(&reply.json)
+        .or_else(|_| refuse_order(format!("{} no longer has the CA key", node.name)))
+}
+
+/// Adds what to do to the failure of a request to `node`. The command `check` shows whether it was carried out.
+fn explain_failure(error: CallError, node: &NodeStatus, check: &str) -> CallError {
+    let name = &node.name;
+    match error {
+        CallError::Unanswered(why) => CallError::Unanswered(format!(
+            "the request went to {name}, and may still be carried out there, as `{check}` shows: {why}"
+        )),
+        CallError::Other(EnrolmentError::NotNow(why)) => EnrolmentError::NotNow(format!(
+            "{name} cannot carry out the request now, so repeat the command: {why}"
+        ))
+        .into(),
+        other => other,
+    }
 }
 
 fn no_holder(status: &Status) -> Result<Value> {
     let holders = status.authority.as_ref().map_or(&[][..], |authority| &authority.holders);
-    let silent = Vec::from_iter(
-        others(status).filter(|node| !node.answering).map(|node| quoted(&node.name)),
-    );
+    let silent = Vec::from_iter(others(status).filter(|node| !node.answering));
     let problem = match holders {
         [] => "no reachable member has the CA key. Start the member that has the key, or run this command on its \
             host".to_owned(),
@@ -223,16 +290,12 @@ fn no_holder(status: &Status) -> Result<Value> {
                 host", names.join(" and "))
         }
     };
-    let removal = match &silent[..] {
-        [name] if status.master.is_some() => {
-            format!("packmaster ctl member remove {name} --wait && ")
-        }
-        _ => String::new(),
+    let commands = match &silent[..] {
+        [] => "packmaster ctl authority --replace".to_owned(),
+        [node] if status.master.is_some() => removal_of_lost_holder(&node.name),
+        _ => "packmaster ctl authority --replace --force".to_owned(),
     };
-    let force = if removal.is_empty() && !silent.is_empty() { " --force" } else { "" };
-    refuse(format!(
-        "{problem}. Only if the key is lost: {removal}packmaster ctl authority --replace{force}"
-    ))
+    refuse(format!("{problem}. Only if the key is lost: {commands}"))
 }
 
 /// Whether no holder of the CA key answers, or the member `copy_key_to` does not answer.
@@ -244,7 +307,7 @@ fn lacks_member(status: &Status, copy_key_to: &str) -> bool {
 }
 
 /// The first status that `is_ready` accepts, or the status after `patience`.
-async fn status_when(
+pub(super) async fn status_when(
     gateway: &AdminGateway,
     patience: Duration,
     is_ready: impl Fn(&Status) -> bool,

@@ -1,0 +1,52 @@
+//! Reads the clocks of members that run, but have no connection with this node.
+//!
+//! A clock that is far ahead makes valid certificates look expired, and then no heartbeat passes that could show the
+//! difference. Without these readings, the status would take the members for lost.
+
+use packmaster_core::admin::authority::{CLOCKS_APART_S_MIN, clock_difference};
+use packmaster_core::admin::model::{NodeStatus, Status};
+use packmaster_proto::control::{ClockReading, OddityKind};
+use packmaster_proto::entry::ReadClock;
+use packmaster_proto::entry::node_request::Kind;
+
+use super::{EnrolmentService, certified_name, others};
+use crate::enrolment::call::call_node;
+use crate::enrolment::ledger::now_s;
+use crate::enrolment::{Result, refuse};
+use crate::security::entry;
+use crate::system::lock;
+
+/// Reads the clocks of the members with which the handshake fails, and keeps the readings for the status.
+pub(super) fn read_all(this: &EnrolmentService, status: &Status) {
+    let is_refusing = |node: &&NodeStatus| {
+        !node.answering && node.disbelieved.iter().any(|oddity| oddity.is(OddityKind::TurnsAway))
+    };
+    let readings = others(status).filter(is_refusing).filter_map(|node| read(this, node)).collect();
+    *lock(&this.clocks) = readings;
+}
+
+/// None if the member does not answer, or runs a release that does not know the request.
+fn read(this: &EnrolmentService, node: &NodeStatus) -> Option<ClockReading> {
+    let tls = entry::for_clock(&this.keys.get()).ok()?;
+    let name = Some(certified_name(node));
+    let reply = call_node(&node.addresses.peer, &tls, name, Kind::ReadClock(ReadClock {})).ok()?;
+    let ahead_s = i64::try_from(reply.now_s).ok()? - now_s().cast_signed();
+    let differs = ahead_s.unsigned_abs() > CLOCKS_APART_S_MIN;
+    Some(ClockReading { node: node.id, ahead_s: if differs { ahead_s } else { 0 } })
+}
+
+/// Fails if a member does not answer because its clock and that of this node differ.
+pub(super) fn check(this: &EnrolmentService, status: &Status) -> Result<()> {
+    read_all(this, status);
+    let readings = lock(&this.clocks).clone();
+    for reading in readings.iter().filter(|reading| reading.ahead_s != 0) {
+        if let Some(node) = others(status).find(|node| node.id == reading.node) {
+            return refuse(format!(
+                "the nodes do not accept each other's certificates. {}. Correct the wrong clock, and the nodes connect \
+                 again by themselves",
+                clock_difference(&node.name, &status.answered_by, reading.ahead_s)
+            ));
+        }
+    }
+    Ok(())
+}
