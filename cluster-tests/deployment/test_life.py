@@ -202,8 +202,7 @@ def a_year_passes(life):
         host.boot()
     life.clock = A_YEAR_LATER
     life.wait_healthy(life.db3, 2)
-    said = wait_for('the advice', lambda: re.search(r'packmaster invite --name .*', life.attempt(life.app, 'packmaster status').stderr))
-    life.as_installer(life.app, life.invite(life.db3, said[0]) + ' --service')
+    wait_for('the proxy', lambda: life.status(life.db3)['proxies']['connected'])
 
 
 def new_host(life):

@@ -226,3 +226,59 @@ fn long_run_a_revoked_member_stays_out_although_the_ca_is_replaced_at_once() {
     let _first = hosts.start(0, &join);
     hosts.wait_healthy(2, 3);
 }
+
+#[test]
+#[ignore = "the long run"]
+fn long_run_whoever_a_new_ca_leaves_behind_is_pointed_to_an_invitation() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let _first = hosts.serve();
+    drop(hosts.proxy(0));
+    hosts.type_in(0, "packmaster invite --operator --name ann");
+    let printed = hosts.type_in(0, "packmaster ctl authority --replace 2>&1");
+    assert!(printed.contains("packmaster invite --name ann --role operator"), "{printed}");
+
+    let invite = "packmaster invite --name proxy1 --role proxy";
+    hosts.start(APP, "packmaster join").wait_for_text(invite);
+    let join = hosts.type_in(0, invite);
+    hosts.start(APP, &join).wait_for_text("following a node");
+}
+
+#[test]
+fn an_interrupted_copy_of_the_key_is_completed_at_the_next_start() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let (_first, second) = (hosts.serve(), hosts.join(0, 1));
+    drop(second);
+    let incoming = hosts.path(1, "site-n2.packmaster/authority.new");
+    hosts.type_in(
+        0,
+        &format!(
+            "mkdir -m 700 '{0}'; cp -p site.packmaster/authority/ca.key '{0}'",
+            incoming.display()
+        ),
+    );
+    let _second = hosts.start(1, "packmaster join");
+    hosts.wait_until(0, "a second holder", |status| {
+        status.authority.as_ref().is_some_and(|authority| authority.holders == ["n1", "n2"])
+    });
+    assert!(!incoming.exists());
+}
+
+#[test]
+#[ignore = "the long run"]
+fn long_run_a_forwarded_request_without_an_answer_has_an_unknown_outcome() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let (_first, disk) = (hosts.serve(), SlowDisk::make(hosts.path(1, "delay")).unwrap());
+    let variables = disk.environment().map(|(name, path)| format!("{name}='{}'", path.display()));
+    let join = hosts.type_in(0, "packmaster invite");
+    let second = hosts.start(1, &format!("env {} {join}", variables.join(" ")));
+    second.wait_for_text("Ready: ");
+    let copy = hosts.advice(0, "alone has the key");
+    // Storing the key takes four syncs or more, and the sender waits for 8 s.
+    disk.set_ms(3000);
+    let copy = copy.split_once("  #").unwrap().0;
+    let printed = hosts.type_in(0, &format!("{copy} --timeout 60s 2>&1 || echo \"exit $?\""));
+    assert!(
+        printed.contains("may still be carried out") && printed.ends_with("exit 4"),
+        "{printed}"
+    );
+}

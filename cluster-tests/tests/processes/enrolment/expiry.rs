@@ -80,3 +80,68 @@ fn a_cluster_comes_back_after_a_year_without_its_ca_key() {
     hosts.wait_healthy(1, 2);
     hosts.check(writers, 2, "--port=2972");
 }
+
+#[test]
+#[ignore = "the long run"]
+fn long_run_a_clock_that_is_far_ahead_is_named_and_nothing_is_replaced() {
+    let Some((mut hosts, later)) = Hosts::new().zip(clock(400)) else { return };
+    let [first, _second, third] = hosts.three_nodes();
+    let check = |hosts: &Hosts, wrong: &str| {
+        for host in 0..3 {
+            let advice = hosts.advice(host, "clock differs from the others by +3");
+            assert!(advice.contains(&format!("{wrong}'s clock")), "{advice}");
+            let all = hosts.wait_until(host, "a status", |_| true).next.concat();
+            assert!(
+                ["--replace", "invite", "rescue"].iter().all(|word| !all.contains(word)),
+                "{all}"
+            );
+        }
+    };
+    third.stop();
+    let third = hosts.start(2, &format!("{later} {JOIN}"));
+    check(&hosts, "n3");
+    for command in ["invite", "ctl authority --replace --force"] {
+        hosts.refuses(2, &format!("packmaster {command}"), "400 days behind that of n3");
+    }
+    third.stop();
+    let _third = hosts.start(2, JOIN);
+    hosts.wait_healthy(0, 3);
+
+    // The holder of the key renews its own certificate, and refuses those of the others.
+    first.stop();
+    let _first = hosts.start(0, &format!("{later} {SERVE}"));
+    check(&hosts, "n1");
+    hosts.refuses(1, "packmaster invite", "The clock of n1 is 400 days ahead");
+}
+
+#[test]
+fn a_node_that_is_alone_with_an_expired_certificate_doubts_its_clock() {
+    let Some((mut hosts, later)) = Hosts::new().zip(clock(400)) else { return };
+    drop((hosts.serve(), hosts.join(0, 1)));
+    let _second = hosts.start(1, &format!("{later} {JOIN}"));
+    hosts.advice(1, "If the clock is wrong, correct it");
+    assert!(!hosts.type_in(1, "packmaster status --json").contains("--replace"));
+}
+
+#[test]
+#[ignore = "the long run"]
+fn long_run_a_proxy_is_renewed_in_time_and_after_its_expiry_unless_it_is_revoked() {
+    let Some((mut hosts, _)) = Hosts::new().zip(clock(0)) else { return };
+    let start = |hosts: &mut Hosts, days| {
+        let later = clock(days).unwrap();
+        let node = hosts.start(0, &format!("{later} {SERVE}"));
+        (node, hosts.start(APP, &format!("{later} {JOIN}")))
+    };
+    drop((hosts.serve(), hosts.proxy(0)));
+    for days in [200, 700] {
+        let (_node, proxy) = start(&mut hosts, days);
+        proxy.wait_for_text("the certificate was renewed");
+        proxy.wait_for_text("following a node");
+        if days == 700 {
+            hosts.type_in(0, "packmaster ctl authority --revoke proxy1");
+        }
+    }
+    let (_node, proxy) = start(&mut hosts, 1200);
+    proxy.wait_for_text("packmaster invite --name proxy1 --role proxy");
+    assert!(!proxy.text().contains("was renewed"), "{}", proxy.text());
+}

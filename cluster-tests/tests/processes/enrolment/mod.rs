@@ -6,6 +6,8 @@ mod console;
 mod expiry;
 mod hosts;
 mod lost_directory;
+mod permissions;
+mod removal;
 mod right_database;
 mod serve;
 mod tokens;

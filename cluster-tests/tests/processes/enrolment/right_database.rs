@@ -35,7 +35,7 @@ pub(super) fn after<'a>(printed: &'a str, words: &str) -> &'a str {
 }
 
 /// Returns the beginning of a command that runs the program as `nobody`. None unless the tests run as root.
-fn as_nobody(hosts: &Hosts) -> Option<&'static str> {
+pub(super) fn as_nobody(hosts: &Hosts) -> Option<&'static str> {
     if !rustix::process::geteuid().is_root() {
         print("SKIPPED: users of a host: only root can become another user");
         return None;

@@ -159,6 +159,38 @@ fn proxies_and_administrators_are_warned() {
 }
 
 #[test]
+fn a_replaced_disk_loses_its_certificate_unless_the_new_disk_uses_it() {
+    let (mut cluster, authority, cert) = with_authority(3);
+    let files = PemFilePaths::of_directory(&cluster.dir().join("certs/node-n3"));
+    let old = files.load().unwrap().serial;
+    let list = cluster.dir().join("certs/crl.pem");
+    for has_new_certificate in [false, true] {
+        cluster.kill(2);
+        fs::remove_dir_all(&cluster.nodes[2].data).unwrap();
+        if has_new_certificate {
+            cluster.protect(2, &authority, "tls");
+        }
+        cluster.launch(2);
+        let printed =
+            cluster.type_line("packmaster ctl member replace n3 --wait --timeout 60s").done();
+        assert_eq!(
+            printed.stdout.contains("old disk is revoked"),
+            has_new_certificate,
+            "{printed:?}"
+        );
+        assert_eq!(list.exists(), has_new_certificate);
+        cluster.wait_healthy();
+    }
+    let listed =
+        cluster.type_line(&format!("openssl crl -in {} -noout -text", list.display())).done();
+    let is_listed =
+        |serial: &str| listed.stdout.to_lowercase().contains(serial.trim_start_matches('0'));
+    assert!(is_listed(&old) && !is_listed(&files.load().unwrap().serial), "{listed:?}");
+    cluster.type_line(&format!("{cert} revoke {old}")).done();
+    cluster.finish();
+}
+
+#[test]
 fn a_removed_member_loses_its_certificate() {
     let (mut cluster, _, cert) = with_authority(3);
     let remove = |name| format!("packmaster ctl member remove {name} --force --reason test");

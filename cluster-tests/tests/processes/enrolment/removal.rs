@@ -1,0 +1,118 @@
+//! What becomes of the CA key and of certificates when members are removed and disks are replaced.
+
+use packmaster::admin::model::Status;
+
+use super::hosts::{APP, Hosts, wait_for};
+
+fn holders(status: &Status) -> Vec<String> {
+    status.authority.clone().unwrap_or_default().holders
+}
+
+fn serial(status: &Status, node: &str) -> String {
+    status.node(node).unwrap().certificate.clone().unwrap().serial.unwrap()
+}
+
+/// Succeeds if the revocation list of n2 has this serial number.
+fn find_revoked(hosts: &Hosts, serial: &str) -> Result<String, String> {
+    let list = "openssl crl -in site-n2.packmaster/tls/crl.pem -noout -text";
+    hosts.attempt(1, &format!("{list} | grep -i {}", serial.trim_start_matches('0')))
+}
+
+#[test]
+fn the_last_holder_passes_the_key_on_when_it_is_removed() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let [mut first, _second, _third] = hosts.three_nodes();
+    let before = hosts.wait_healthy(1, 3);
+    hosts.refuses(1, "packmaster ctl member remove n1", "survives no failure");
+    let remove = "packmaster ctl member remove n1 --force --reason test";
+    let planned = hosts.type_in(1, &format!("{remove} --dry-run"));
+    assert!(planned.contains("would first pass the CA key on"), "{planned}");
+    hosts.type_in(1, "test ! -e site-n2.packmaster/authority");
+
+    let printed = hosts.type_in(1, &format!("{remove} --wait"));
+    assert!(printed.contains("revoked automatically"), "{printed}");
+    assert!(first.wait_ended().success());
+    assert_eq!(holders(&hosts.wait_healthy(1, 2)).len(), 1);
+    hosts.type_in(1, "packmaster invite --proxy");
+    wait_for("the revocation", || find_revoked(&hosts, &serial(&before, "n1")));
+}
+
+#[test]
+fn the_last_holder_is_not_removed_while_it_is_down() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let [first, second, _third] = hosts.three_nodes();
+    hosts.wait_until(1, "the report of n1", |status| holders(status) == ["n1"]);
+    drop(first);
+    let wait_for_successor = |hosts: &Hosts| {
+        hosts.wait_until(1, "another master", |status| {
+            let is_serving = status.nodes.iter().filter(|node| node.in_step).count() == 2;
+            is_serving && !status.nodes[0].answering
+        })
+    };
+    wait_for_successor(&hosts);
+    hosts.refuses(
+        1,
+        "packmaster ctl member remove n1 --dry-run",
+        "n1 has the only copy of the CA key",
+    );
+
+    // A node that has started since knows nothing about n1.
+    second.stop();
+    let _second = hosts.start(1, "packmaster join");
+    wait_for_successor(&hosts);
+    let refusal = hosts.refuses(
+        1,
+        "packmaster ctl member remove n1",
+        "n1 may have the only copy of the CA key",
+    );
+    let commands = refusal.split_once("gone for good: ").unwrap().1;
+    hosts.type_in(1, commands.split_once(" && ").unwrap().0);
+    assert!(hosts.wait_until(1, "a status", |_| true).node("n1").is_none());
+}
+
+#[test]
+#[ignore = "the long run"]
+fn long_run_two_holders_that_are_removed_at_once_leave_the_key_behind() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let _nodes = (hosts.three_nodes(), hosts.join(0, APP));
+    hosts.wait_healthy(0, 4);
+    hosts.type_in(0, "packmaster ctl authority --copy-to n2");
+    std::thread::scope(|scope| {
+        for (host, name) in [(2, "n1"), (APP, "n2")] {
+            let line = format!(
+                "packmaster ctl member remove {name} --force --reason test --wait --timeout 60s"
+            );
+            let hosts = &hosts;
+            scope.spawn(move || hosts.type_in(host, &line));
+        }
+    });
+    hosts.wait_healthy(2, 2);
+    hosts.type_in(2, "packmaster invite --proxy");
+}
+
+#[test]
+#[ignore = "the long run"]
+fn long_run_a_replaced_disk_loses_its_certificate_unless_the_new_disk_uses_it() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let [_first, _second, third] = hosts.three_nodes();
+    let old = serial(&hosts.wait_healthy(0, 3), "n3");
+    let replace = "packmaster ctl member replace n3 --wait --timeout 60s";
+
+    drop(third);
+    hosts.type_in(2, "cd site-n3.packmaster; GLOBIGNORE=tls:packmaster.toml; rm -r -- *");
+    let third = hosts.start(2, "packmaster join");
+    hosts.type_in(0, replace);
+    let disk = hosts.wait_healthy(0, 3).nodes[2].disk_id.clone().unwrap();
+    let ledger = "site.packmaster/tls/ledger.json";
+    wait_for("n1 to note the new disk", || hosts.attempt(0, &format!("grep {disk} {ledger}")));
+    assert_eq!(hosts.type_in(0, &format!("grep -c '\"revoked\": \\[\\]' {ledger}")), "1");
+
+    drop(third);
+    hosts.type_in(2, "rm -r site-n3.packmaster");
+    let join = hosts.type_in(0, "packmaster invite --name n3");
+    let _third = hosts.start(2, &join);
+    assert!(hosts.type_in(0, replace).contains("old disk is revoked automatically"));
+    wait_for("the revocation", || find_revoked(&hosts, &old));
+    let new = serial(&hosts.wait_healthy(0, 3), "n3");
+    assert!(new != old && find_revoked(&hosts, &new).is_err());
+}
