@@ -142,6 +142,6 @@ fn long_run_a_proxy_is_renewed_in_time_and_after_its_expiry_unless_it_is_revoked
         }
     }
     let (_node, proxy) = start(&mut hosts, 1200);
-    proxy.wait_for_text("packmaster invite --name proxy1 --role proxy");
+    proxy.wait_for_text("was revoked");
     assert!(!proxy.text().contains("was renewed"), "{}", proxy.text());
 }

@@ -21,7 +21,12 @@ pub(super) fn read_all(this: &EnrolmentService, status: &Status) {
     let is_refusing = |node: &&NodeStatus| {
         !node.answering && node.disbelieved.iter().any(|oddity| oddity.is(OddityKind::TurnsAway))
     };
-    let readings = others(status).filter(is_refusing).filter_map(|node| read(this, node)).collect();
+    let earlier = lock(&this.clocks).clone();
+    // One late answer must not make a wrong clock look right. A member that has stopped no longer refuses.
+    let newest = |node: &NodeStatus| {
+        read(this, node).or_else(|| earlier.iter().find(|reading| reading.node == node.id).copied())
+    };
+    let readings = others(status).filter(is_refusing).filter_map(newest).collect();
     *lock(&this.clocks) = readings;
 }
 
