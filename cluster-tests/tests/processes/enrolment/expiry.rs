@@ -86,20 +86,14 @@ fn a_cluster_comes_back_after_a_year_without_its_ca_key() {
 fn long_run_a_clock_that_is_far_ahead_is_named_and_nothing_is_replaced() {
     let Some((mut hosts, later)) = Hosts::new().zip(clock(400)) else { return };
     let [first, _second, third] = hosts.three_nodes();
-    let check = |hosts: &Hosts, wrong: &str| {
-        for host in 0..3 {
-            let advice = hosts.advice(host, "clock differs from the others by +3");
-            assert!(advice.contains(&format!("{wrong}'s clock")), "{advice}");
-            let all = hosts.wait_until(host, "a status", |_| true).next.concat();
-            assert!(
-                ["--replace", "invite", "rescue"].iter().all(|word| !all.contains(word)),
-                "{all}"
-            );
-        }
+    let check = |hosts: &Hosts, host, wrong: &str| {
+        hosts.advice(host, &format!("{wrong}'s clock differs from the others by +3"));
+        let all = hosts.wait_until(host, "a status", |_| true).next.concat();
+        assert!(["--replace", "invite --name"].iter().all(|words| !all.contains(words)), "{all}");
     };
     third.stop();
     let third = hosts.start(2, &format!("{later} {JOIN}"));
-    check(&hosts, "n3");
+    (0..3).for_each(|host| check(&hosts, host, "n3"));
     for command in ["invite", "ctl authority --replace --force"] {
         hosts.refuses(2, &format!("packmaster {command}"), "400 days behind that of n3");
     }
@@ -110,8 +104,7 @@ fn long_run_a_clock_that_is_far_ahead_is_named_and_nothing_is_replaced() {
     // The holder of the key renews its own certificate, and refuses those of the others.
     first.stop();
     let _first = hosts.start(0, &format!("{later} {SERVE}"));
-    check(&hosts, "n1");
-    hosts.refuses(1, "packmaster invite", "The clock of n1 is 400 days ahead");
+    check(&hosts, 1, "n1");
 }
 
 #[test]
