@@ -300,8 +300,8 @@ impl ClusterView {
     /// also have a recent heartbeat, have promised the present epoch, take part, and be neither quarantined, failing
     /// nor stalled. False for all nodes while no master is serving. A process that was suspended reports its old epoch
     /// until it hears of the new one; a node in a later epoch follows another master. A node that has just started, or
-    /// whose disk is missing what it has reported, acknowledges nothing. A node that only lacks disk space is in sync for
-    /// as long as it has all commits.
+    /// whose disk is missing what it has reported, acknowledges nothing. A node that only lacks disk space is in sync
+    /// for as long as it has all commits.
     pub fn in_step(&self, id: NodeId) -> bool {
         let open = self.open_master();
         self.fresh_beat(id).is_some_and(|beat| {

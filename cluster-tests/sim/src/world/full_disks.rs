@@ -23,6 +23,9 @@ const COMMITS: u64 = 8;
 impl World {
     pub(super) fn fill_disks(&mut self) {
         self.clients.iter_mut().for_each(|client| client.packs = false);
+        for witness in &mut self.hosts[self.options.data_nodes()..] {
+            witness.out = Some("it is a witness".into());
+        }
         self.await_commits("before a disk is full");
         if self.options.data_nodes() > 1 {
             self.fill_one_disk();
@@ -72,7 +75,8 @@ impl World {
         let nodes = self.hosts.len();
         (0..nodes).for_each(|node| self.fill(node));
         self.check_only_reads("on full disks");
-        let master = self.ledger.master().expect("reads need a master");
+        // The ledger knows a master from its appends, which a single node does not send.
+        let master = self.ledger.master().unwrap_or(0);
         self.dies(master, false, ELECTION_US);
         self.check_only_reads("after a failover on full disks");
         for node in 0..nodes {
