@@ -147,6 +147,28 @@ fn live_data_causes_a_warning_and_no_pack_until_some_of_it_is_deleted() {
 }
 
 #[test]
+fn commits_leave_a_slow_pack_the_space_that_it_needs() {
+    if !small_disks("low space") {
+        return;
+    }
+    let cluster = Builder::default().nodes(1).small_disks_mib(DISK_MIB).start();
+    cluster.ctl(&["pause"]).done();
+    make_garbage(&cluster, 5, 12);
+    wait_problem(&cluster, "pack_needed");
+    set(&cluster, "pack.rate", "1KiB");
+    cluster.ctl(&["resume"]).done();
+    cluster.wait_logged(0, "pack: marking", 1);
+    let mut client = StockClient::connect(cluster.nodes[0].durus);
+    let line = "c.abort(); import os; root[0] = Dict(data=os.urandom(1 << 20)); c.commit()";
+    let stored = (0..10).take_while(|_| client.run(line) == "done").count();
+    assert!((1..5).contains(&stored), "{stored} commits");
+    set(&cluster, "pack.rate", "default");
+    wait_generation(&cluster, 2);
+    store(&mut client, 0);
+    cluster.finish();
+}
+
+#[test]
 fn one_small_disk_starts_a_pack_while_another_voter_is_down() {
     if !small_disks("low space") {
         return;

@@ -25,9 +25,14 @@ pub fn for_base(base_bytes: u64) -> u64 {
     for_pack(base_bytes, 0)
 }
 
-/// The least free space with which a base can be built. The disk may then be nearly full until the pack has ended.
+/// Free bytes without which a node does not begin to write a new file of this length.
+pub(crate) fn for_writing(bytes: u64) -> u64 {
+    bytes.saturating_add(LAST_RESORT_BYTES_MIN)
+}
+
+/// The least free space with which a pack may begin. The disk may then be nearly full until the pack has ended.
 pub(crate) fn for_base_at_least(base_bytes: u64) -> u64 {
-    for_base(base_bytes) - (FREE_BYTES_MIN - LAST_RESORT_BYTES_MIN)
+    for_writing(base_bytes.saturating_add(base_bytes / 4))
 }
 
 /// Free bytes that this node needs before a pack may begin. A node that is low on space gets its pack as long as that

@@ -7,7 +7,7 @@
 //! Each node judges its own disk, with the result of its own mark. So the judgement does not depend on who leads Raft,
 //! and a pack that would free little is never due, however many packs came before it.
 
-use super::disk_space::{FREE_BYTES_MIN, for_base};
+use super::disk_space::{FREE_BYTES_MIN, for_base, for_writing};
 use crate::control::DecisionKind;
 
 /// The margin is at least this fraction of the space that the node can use.
@@ -44,6 +44,14 @@ impl SpaceFacts {
     /// Whether there is room for a pack.
     pub fn fits(&self) -> bool {
         self.room_bytes() >= for_base(self.live_bytes)
+    }
+
+    /// The length up to which the file may grow during a pack that begins now, without taking the space of that pack.
+    /// None if the pack lacks that space already.
+    pub fn file_bytes_max(&self) -> Option<u64> {
+        // The seal's estimate of the base may be a little higher.
+        let needed = for_writing(self.live_bytes + self.live_bytes / 16 + self.gain_bytes_min / 4);
+        Some(self.file_bytes + self.room_bytes().checked_sub(needed)? / 2)
     }
 
     /// What a pack must free to be worth its work.
@@ -133,6 +141,12 @@ mod tests {
             let first = states.find(SpaceFacts::is_outgrown).unwrap();
             assert!(first.spare_bytes > for_base(first.live_bytes) + 4 * MIB, "{first:?}");
         }
+    }
+
+    #[test]
+    fn commits_during_a_pack_take_space_in_both_files() {
+        assert_eq!(disk(100, 50, 16).file_bytes_max(), Some(64 * MIB));
+        assert_eq!(disk(100, 80, 16).file_bytes_max(), None);
     }
 
     #[test]

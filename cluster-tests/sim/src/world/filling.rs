@@ -8,11 +8,13 @@ use super::World;
 /// A pack must free this many bytes, in proportion to the small files of a simulation.
 pub(super) const GAIN_BYTES_MIN: u64 = 8 << 10;
 /// The space that is left on each disk for more data, in bytes.
-const ROOM_BYTES: u64 = 384 << 10;
+const ROOM_BYTES: u64 = 256 << 10;
 /// The clients write until the nodes have packed this often.
-const PACKS: u64 = 4;
+const PACKS: u64 = 3;
+/// The clients wait while they are faster than this. Jobs are slow in a simulation, and a pack takes several seconds.
+const COMMITS_PER_S: u64 = 40;
 const PACKS_WITHIN_US: u64 = 300_000_000;
-const CHECK_EVERY_US: u64 = 20_000;
+const CHECK_EVERY_US: u64 = 50_000;
 /// Time in which a pack that was due when the last client left has ended.
 const REST_US: u64 = 5_000_000;
 
@@ -26,11 +28,7 @@ impl World {
             let stored_bytes = disk.stored_bytes();
             disk.set_capacity(Some(stored_bytes + FREE_BYTES_MIN + ROOM_BYTES));
         }
-        for client in 0..self.clients.len() {
-            self.clients[client].packs = false;
-            self.clients[client].quiet = false;
-            self.turn(client, 1000);
-        }
+        self.clients.iter_mut().for_each(|client| client.packs = false);
         for _ in 0..PACKS {
             self.write_until_packed();
             let node = self.rng.index(self.hosts.len());
@@ -51,10 +49,23 @@ impl World {
         files.map(|(generation, _)| generation).max().unwrap_or(0)
     }
 
+    fn let_clients_write(&mut self, may_write: bool) {
+        for client in 0..self.clients.len() {
+            let was_quiet = std::mem::replace(&mut self.clients[client].quiet, !may_write);
+            if was_quiet && may_write {
+                self.turn(client, 1000);
+            }
+        }
+    }
+
     fn write_until_packed(&mut self) {
         let before = self.newest_generation();
         let deadline = self.now + PACKS_WITHIN_US;
+        let began_us = self.now;
+        let acked_before = self.book.acked;
         while self.newest_generation() == before {
+            let allowed = (self.now - began_us) * COMMITS_PER_S / 1_000_000;
+            self.let_clients_write(self.book.acked - acked_before <= allowed);
             assert!(self.now < deadline, "violated PackSucceeds: the disks do not fill");
             self.until(self.now + CHECK_EVERY_US, |_| false);
             // A node may use its last bytes until it has released a file, but never a majority of them.

@@ -109,7 +109,10 @@ impl World {
             // This limit is in proportion to the speeds of the network links.
             sent_again_bytes_max: self.sent_again_bytes_max(),
             // These runs demand that a pack finishes under load. With steps of `block_bytes` it would never catch up.
-            follow_bytes: if self.options.cuts || self.options.common_rot {
+            follow_bytes: if self.options.cuts
+                || self.options.common_rot
+                || self.options.fills_disks
+            {
                 4 << 10
             } else {
                 self.block_bytes

@@ -189,6 +189,7 @@ mod tests {
         is_outgrown: false,
         is_measuring: false,
         growth_bytes_per_day: MIB,
+        file_bytes_max: 0,
     };
 
     /// One voter with a file of 100 MiB, of which 20 MiB are live.

@@ -293,7 +293,8 @@ impl GenerationHandler {
         if cx.control.restoring().is_some() {
             disk_space::for_base(base_bytes)
         } else {
-            disk_space::for_base_at_least(base_bytes)
+            let cut = cx.file.shelf().end_of(seal.cut_seq).unwrap_or(u64::MAX);
+            disk_space::for_writing(base_bytes + cx.file.tip().offset.saturating_sub(cut))
         }
     }
 

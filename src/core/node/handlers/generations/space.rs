@@ -106,6 +106,8 @@ impl SpaceWatch {
         self.marked = None;
         let Some(report) = &mut self.report else { return };
         report.is_pack_due = false;
+        report.file_bytes_max = 0;
+        cx.file.note_pack_limit(0);
         let shelf = cx.file.shelf();
         if shelf.generation() > Generation(1) {
             self.marked = Some(MarkedFile {
@@ -198,6 +200,7 @@ impl SpaceWatch {
             is_outgrown: facts.is_outgrown() && (has_settled || was_outgrown),
             is_measuring: !has_settled,
             growth_bytes_per_day: 0,
+            file_bytes_max: facts.file_bytes_max().unwrap_or(0),
         }
     }
 
@@ -212,6 +215,7 @@ impl SpaceWatch {
 
     fn publish(&mut self, report: SpaceReport, facts: &SpaceFacts, cx: &mut Context) {
         let before = self.report.replace(report).unwrap_or_default();
+        cx.file.note_pack_limit(report.file_bytes_max);
         if report.is_outgrown && !before.is_outgrown {
             slog::warn!(cx.log, "disk space is low, and a pack would not free enough: enlarge the disk or delete data";
                 "room_bytes" => facts.spare_bytes.saturating_add(facts.held_bytes),

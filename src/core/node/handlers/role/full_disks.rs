@@ -21,6 +21,7 @@ use crate::node::state::{Context, local_file, peers};
 use crate::policy::commit_space::{self, Admission, VoterSpace};
 use crate::policy::disk_space::FREE_BYTES_MIN;
 use crate::policy::eligible;
+use crate::replication::quorum::majority;
 use crate::types::{NodeId, Now, bytes_text};
 
 /// Upper bounds for the bytes that a transaction has besides its records: once, and for each record.
@@ -94,7 +95,28 @@ impl Master {
         let others = self.voters.iter().filter(|voter| **voter != cx.setup.id);
         let others: Vec<VoterSpace> = others.map(|voter| space_of(*voter, bytes, cx)).collect();
         let may_shrink = cx.control.may_shrink();
-        commit_space::admission(fits_here(bytes, cx), &others, cx.settings.durability, may_shrink)
+        let fits = fits_here(bytes, cx);
+        match commit_space::admission(fits, &others, cx.settings.durability, may_shrink) {
+            Admission::Append if self.takes_space_of_pack(bytes, cx) => Admission::Wait,
+            admission => admission,
+        }
+    }
+
+    /// Whether the commit would leave this master, or all but a minority, too little space to finish the pack in
+    /// progress. The disks would then stay full, since only the end of a pack frees space.
+    fn takes_space_of_pack(&self, bytes: u64, cx: &Context) -> bool {
+        if cx.control.pack().is_none() || cx.control.restoring().is_some() {
+            return false;
+        }
+        let end_offset = cx.file.tip().offset + bytes;
+        let exceeds = |limit_bytes: u64| limit_bytes != 0 && end_offset > limit_bytes;
+        let is_short = |voter: &&NodeId| {
+            let space = cx.peers.health().beat(**voter).and_then(|beat| beat.pack_space);
+            space.is_some_and(|space| space.is_pack_due && exceeds(space.file_bytes_max))
+        };
+        let others = self.voters.iter().filter(|voter| **voter != cx.setup.id);
+        let builders = self.voters.len() - others.filter(is_short).count();
+        exceeds(cx.file.pack_limit_bytes()) || builders < majority(self.voters.len())
     }
 
     /// Whether a waiting commit must be checked again now, because it fits or has waited long enough.

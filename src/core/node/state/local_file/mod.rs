@@ -72,6 +72,8 @@ pub struct LocalFile {
     repair_bytes: u64,
     /// Free bytes on the disk when it was last checked; None if that is unknown.
     free_bytes: Option<u64>,
+    /// A pack cannot finish if the file grows beyond this length meanwhile; 0 if that is unknown.
+    pack_limit_bytes: u64,
     /// How far the file can grow; None if the data directory has no reserve.
     space: Option<SpaceLimit>,
 }
@@ -101,6 +103,7 @@ impl LocalFile {
             fetched_bytes: 0,
             repair_bytes: 0,
             free_bytes: None,
+            pack_limit_bytes: 0,
             space: None,
             shelf,
         }
@@ -109,6 +112,7 @@ impl LocalFile {
     getters!(as_ref next: NextGenerationFile, dropped: RoaringTreemap, nameless: String);
     getters!(copy durable: Tip, committed: Seq, applied_epoch: Epoch, verified: (Seq, u64));
     getters!(copy cutting: bool, fetched_bytes: u64, repair_bytes: u64, free_bytes: Option<u64>);
+    getters!(copy pack_limit_bytes: u64);
     getters!(ref shelf: Shelf, old: BTreeMap<Generation, Shelf>);
     getters!(ref lists: BTreeMap<Generation, (Chain, BlockListState)>, checker: CommitChecker);
     getters!(ref incoming: TransactionAssembler);
@@ -170,6 +174,10 @@ impl LocalFile {
 
     pub fn note_free_bytes(&mut self, bytes: Option<u64>) {
         self.free_bytes = bytes;
+    }
+
+    pub fn note_pack_limit(&mut self, bytes: u64) {
+        self.pack_limit_bytes = bytes;
     }
 
     pub fn note_dropped(&mut self, dead: Option<RoaringTreemap>) {
