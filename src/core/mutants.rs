@@ -319,7 +319,7 @@ mutants! {
     UnarchivedRemoved: "older generations are kept until the archive has them", "design";
     NoPackOnLowSpace: "the cluster packs by itself before a voter lacks the disk space for a pack",
         "packmaster: garbage filled all disks while the status said healthy";
-    OldFileNotReleased: "a file that is kept by number or age is removed when its space is needed", "design";
+    OldFileNotReleased: "the file of an older generation is removed when its space is needed", "design";
     UselessPackRepeated: "low disk space starts a pack only if a mark shows that the pack frees enough", "design";
     CorruptionCutAsTorn: "damage to data that was once complete is corruption, not an incomplete write", "CTRL paper";
 }

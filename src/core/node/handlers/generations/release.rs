@@ -121,7 +121,8 @@ impl OldFiles {
         let may_go = |file: &&RetainedFile| match file.class {
             None => false,
             Some(_) if is_source(file) || !is_sound => false,
-            Some(RetentionClass::Spare) => !mutants::broken(Mutant::OldFileNotReleased),
+            Some(_) if mutants::broken(Mutant::OldFileNotReleased) => false,
+            Some(RetentionClass::Spare) => true,
             Some(_) => need != SpaceNeed::Reserve,
         };
         self.files.iter().filter(may_go).collect()
