@@ -308,7 +308,7 @@ struct ArchiveUploader {
     writer: Writer,
     /// The generation and the length of the newest data file as of the last successful update.
     current: Option<(Generation, u64)>,
-    /// The newest data file as of the last attempt. An older one must not stay open, or its removal would free no space.
+    /// The newest data file as of the last attempt. An older one must not stay open, or its removal frees no space.
     open_file: Option<DataFile>,
     store: Arc<dyn Store>,
     /// Since when this node has been waiting for a node with an older file to take over.
