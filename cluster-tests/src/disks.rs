@@ -31,6 +31,13 @@ impl SmallDisk {
         Ok(SmallDisk { at: at.to_path_buf() })
     }
 
+    /// Changes the size, and keeps the files.
+    pub fn resize(&self, mib: u32) {
+        let mut mount = Command::new("mount");
+        mount.args(["-o", &format!("remount,size={mib}m")]).arg(&self.at);
+        stock::run(&mut mount).expect("resize a small disk");
+    }
+
     /// Fills the disk until about `free` bytes are left.
     pub fn fill(&self, free: u64) {
         let mut ballast = File::options()

@@ -12,6 +12,7 @@ mod right_database;
 mod serve;
 mod tokens;
 mod upgrade;
+mod years;
 
 use std::fs;
 

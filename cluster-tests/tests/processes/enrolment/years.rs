@@ -1,0 +1,230 @@
+//! A cluster that is left alone for years, in accelerated time.
+//!
+//! A week is an amount of commits. It ends when the pack that it may have caused has ended, since a real week is longer
+//! than any pack. After each month, libfaketime moves the clocks of all hosts. The tests only read the status.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use cluster_tests::disks::SmallDisk;
+use cluster_tests::fixture::print;
+use cluster_tests::python::Workload;
+use packmaster::admin::model::{Status, Verdict};
+
+use super::hosts::{APP, Hosts, SERVE, Terminal, wait_for};
+
+const PIECE_BYTES: u64 = 128 << 10;
+/// The live data is 20 MiB.
+const LIVE_PIECES: u64 = 160;
+const DISK_MIB: u32 = 100;
+const MONTHS: u64 = 24;
+const WEEKS_IN_MONTH: u64 = 4;
+const DAYS_IN_MONTH: u64 = 31;
+const PIECES_IN_WEEK: u64 = 84;
+/// The codes of the problems that say that disk space is lacking.
+const SPACE_PROBLEMS: [&str; 5] =
+    ["no_space_for_pack", "disk_too_small", "pack_needed", "disk_full", "commits_refused"];
+
+/// Three nodes on small disks and a proxy, with one clock.
+struct Site {
+    /// The process of each host, while it runs.
+    processes: [Option<Terminal>; APP + 1],
+    disks: Vec<SmallDisk>,
+    hosts: Hosts,
+    /// What to put before a command, so that it reads the time from `clock_file`.
+    with_clock: String,
+    clock_file: PathBuf,
+    /// How many pieces stay in the database.
+    slots: u64,
+    stored_pieces: u64,
+}
+
+impl Site {
+    /// None if this machine lacks something.
+    fn create(slots: u64) -> Option<Site> {
+        let hosts = Hosts::new()?;
+        let library = crate::wrong_clocks::library()?;
+        let disks: Result<_, _> =
+            (0..APP).map(|host| SmallDisk::mount(&hosts.path(host, ""), DISK_MIB)).collect();
+        let disks = disks.map_err(|why| print(&format!("SKIPPED: years: no small disks: {why}")));
+        let clock_file = hosts.path(APP, "clock");
+        let with_clock = format!(
+            "env LD_PRELOAD={} FAKETIME_TIMESTAMP_FILE='{}' FAKETIME_CACHE_DURATION=1 FAKETIME_DONT_FAKE_MONOTONIC=1",
+            library.display(),
+            clock_file.display()
+        );
+        let mut site = Site {
+            processes: Default::default(),
+            disks: disks.ok()?,
+            hosts,
+            with_clock,
+            clock_file,
+            slots,
+            stored_pieces: 0,
+        };
+        site.set_clock(0);
+        site.boot(0);
+        site.hosts.wait_healthy(0, 1);
+        for host in 1..APP {
+            let join = site.hosts.type_in(0, "packmaster invite");
+            site.start(host, &join).wait_for_text("has joined");
+        }
+        let join = site.hosts.type_in(0, "packmaster invite --proxy");
+        site.start(APP, &join).wait_for_text("following a node");
+        site.hosts.wait_healthy(0, APP);
+        Some(site)
+    }
+
+    fn start(&mut self, host: usize, line: &str) -> &Terminal {
+        let process = self.hosts.start(host, &format!("{} {line}", self.with_clock));
+        self.processes[host].insert(process)
+    }
+
+    fn boot(&mut self, host: usize) {
+        let process = self.start(host, if host == 0 { SERVE } else { "packmaster join" });
+        if host == APP {
+            process.wait_for_text("following a node");
+        }
+    }
+
+    /// Kills the processes of these hosts together, and starts them again.
+    fn reboot(&mut self, hosts: &[usize]) {
+        hosts.iter().for_each(|host| self.processes[*host] = None);
+        hosts.iter().for_each(|host| self.boot(*host));
+        for host in 0..APP {
+            self.hosts.wait_healthy(host, APP);
+        }
+    }
+
+    fn set_clock(&self, days: u64) {
+        let new = self.clock_file.with_extension("new");
+        fs::write(&new, format!("+{days}d\n")).unwrap();
+        fs::rename(new, &self.clock_file).unwrap();
+    }
+
+    /// Runs `aging.py`, and returns how many pieces it has stored or checked.
+    fn run_client(&self, options: &[&str]) -> u64 {
+        let slots = format!("--slots={}", self.slots);
+        let size = format!("--size={PIECE_BYTES}");
+        let first = format!("--first={}", self.stored_pieces);
+        let arguments = [&[slots.as_str(), &size, &first], options].concat();
+        let client = Workload::start_on(&self.hosts.net.command(APP), "aging.py", &arguments);
+        client.finish(300)["pieces"].as_u64().unwrap()
+    }
+
+    /// Fails if a commit is refused.
+    fn store(&mut self, pieces: u64) {
+        let count = format!("--count={pieces}");
+        self.stored_pieces += self.run_client(&["--port=2972", "--pace=0.02", &count]);
+    }
+
+    fn check_pieces(&self, source: &str) {
+        assert_eq!(self.run_client(&[source, "--check"]), self.slots.min(self.stored_pieces));
+    }
+
+    /// The first status in which all nodes are in sync and no pack runs.
+    fn status_at_rest(&self) -> Status {
+        self.hosts.wait_until(0, "the end of the pack", |status| {
+            status.verdict == Verdict::Healthy && status.pack.is_none()
+        })
+    }
+
+    fn wait_until_check_passes(&self) {
+        wait_for("a status without problems", || {
+            self.hosts.attempt(0, "packmaster status --check")
+        });
+    }
+}
+
+fn space_problems(status: &Status) -> Vec<&str> {
+    let codes = status.problems.iter().map(|problem| problem.code.as_str());
+    codes.filter(|code| SPACE_PROBLEMS.contains(code)).collect()
+}
+
+fn directory_bytes(directory: &Path) -> u64 {
+    let size = |entry: fs::DirEntry| match entry.metadata() {
+        Ok(metadata) if metadata.is_dir() => directory_bytes(&entry.path()),
+        Ok(metadata) => metadata.len(),
+        // The archiver has just removed it.
+        Err(_) => 0,
+    };
+    fs::read_dir(directory).into_iter().flatten().flatten().map(size).sum()
+}
+
+#[test]
+#[ignore = "the long run"]
+fn long_run_two_years_alone_lose_no_commit_and_never_lack_space() {
+    let Some(mut site) = Site::create(LIVE_PIECES) else { return };
+    let archive = site.hosts.path(APP, "archive");
+    let set = "packmaster ctl config set";
+    site.hosts.type_in(
+        0,
+        &format!("{set} archive.url '{}'; {set} archive.keep 90days", archive.display()),
+    );
+    site.store(LIVE_PIECES);
+    let writers = site.hosts.writers(APP, "w");
+
+    for month in 1..=MONTHS {
+        for _ in 0..WEEKS_IN_MONTH {
+            site.store(PIECES_IN_WEEK);
+            let status = site.status_at_rest();
+            assert_eq!(space_problems(&status), [""; 0], "month {month}: {}", status.summary);
+        }
+        site.set_clock(month * DAYS_IN_MONTH);
+        match month % 4 {
+            0 => site.reboot(&[0, 1, 2, APP]),
+            host => site.reboot(&[host as usize - 1]),
+        }
+        writers.wait_for_commits();
+    }
+
+    assert!(site.stored_pieces >= 50 * LIVE_PIECES);
+    site.wait_until_check_passes();
+    site.check_pieces("--port=2972");
+    site.hosts.check(writers, APP, "--port=2972");
+    let status = site.status_at_rest();
+    for node in &status.nodes {
+        assert!(node.certificate.as_ref().unwrap().days_left > 0, "{}", node.name);
+    }
+
+    let stored_bytes = site.stored_pieces * PIECE_BYTES;
+    wait_for("the removal of what the archive need not keep", || match directory_bytes(&archive) {
+        bytes if bytes < stored_bytes / 2 => Ok(()),
+        bytes => Err(format!("it has {bytes} bytes")),
+    });
+    let committed_seq = status.nodes.iter().map(|node| node.committed_seq).max().unwrap();
+    site.hosts.wait_until(0, "the last commit in the archive", |status| {
+        status.backups.archive.as_ref().is_some_and(|archive| archive.seq >= committed_seq)
+    });
+    site.hosts.type_in(APP, "packmaster replicate -s archive:archive -d restored.durus");
+    site.check_pieces(&format!("--file={}", site.hosts.path(APP, "restored.durus").display()));
+}
+
+#[test]
+#[ignore = "the long run"]
+fn long_run_data_that_outgrows_the_disks_is_reported_while_a_pack_still_fits() {
+    // No piece is ever replaced.
+    let Some(mut site) = Site::create(u64::MAX) else { return };
+    let status = loop {
+        site.store(8);
+        let status = site.status_at_rest();
+        if !space_problems(&status).is_empty() {
+            break status;
+        }
+    };
+    assert!(space_problems(&status).iter().all(|code| *code == "disk_too_small"), "{status:?}");
+    let problem = status.problems.iter().find(|problem| problem.code == "disk_too_small").unwrap();
+    assert!(problem.text.contains("per day") && problem.text.contains("time left"), "{problem:?}");
+    assert!(status.nodes.iter().all(|node| node.generation == 1), "no pack would have helped");
+    site.hosts.refuses(0, "packmaster status --check", "Disk space is low");
+
+    // The advice shows the disk, and says to enlarge it.
+    assert!(problem.advice.contains("enlarge its disk"), "{problem:?}");
+    let host = problem.subject.as_ref().unwrap()[1..].parse::<usize>().unwrap() - 1;
+    site.hosts.type_in(host, &problem.advice);
+    site.hosts.type_in(0, "packmaster ctl pack --wait");
+    site.disks.iter().for_each(|disk| disk.resize(4 * DISK_MIB));
+    site.wait_until_check_passes();
+    site.store(LIVE_PIECES);
+    site.check_pieces("--port=2972");
+}
