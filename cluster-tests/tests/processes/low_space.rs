@@ -53,7 +53,7 @@ fn packs_started(cluster: &Cluster) -> usize {
     decisions.iter().filter(|decision| decision["what"] == "pack start").count()
 }
 
-fn setting(cluster: &Cluster) -> Value {
+pub fn low_space_setting(cluster: &Cluster) -> Value {
     let shown = cluster.ctl(&["config", "show"]).done().json();
     let mut settings = shown["settings"].as_array().unwrap().iter();
     settings.find(|setting| setting["name"] == SETTING).unwrap()["value"].clone()
@@ -75,7 +75,7 @@ fn unreachable_objects_are_packed_at_any_hour_and_the_older_file_is_released() {
         return;
     }
     let cluster = Builder::default().nodes(1).small_disks_mib(DISK_MIB).start();
-    assert_eq!(setting(&cluster), "on");
+    assert_eq!(low_space_setting(&cluster), "on");
     let hour = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() / 3600;
     set(&cluster, "pack.hours", &format!("{}-{}", (hour + 11) % 24, (hour + 12) % 24));
     for generation in [2, 3] {
@@ -227,9 +227,9 @@ fn files_for_the_archive_are_released_last_and_their_space_becomes_free() {
 
 #[test]
 #[ignore = "the long run"]
-fn long_run_an_upgraded_cluster_gets_the_command_and_can_still_go_back() {
+fn long_run_a_cluster_that_is_upgraded_gets_the_command_and_can_still_go_back() {
     let Some(old) = release(PREVIOUS) else {
-        return print("SKIPPED: low space: this checkout lacks the commit of the previous release");
+        return print("SKIPPED: upgrade: this checkout lacks the commit of the previous release");
     };
     if !small_disks("low space") {
         return;
@@ -238,7 +238,7 @@ fn long_run_an_upgraded_cluster_gets_the_command_and_can_still_go_back() {
     assert!(cluster.terminate(0).success());
     cluster.launch_by(0, std::process::Command::new(cluster_tests::binary::packmaster()));
     cluster.wait_healthy();
-    assert_eq!(setting(&cluster), "off");
+    assert_eq!(low_space_setting(&cluster), "off");
     make_garbage(&cluster, 7, 22);
     let problem = wait_problem(&cluster, "pack_needed");
     assert_eq!(packs_started(&cluster), 0);

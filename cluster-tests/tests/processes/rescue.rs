@@ -92,6 +92,7 @@ fn a_cluster_continues_on_the_last_disk_and_old_nodes_do_no_harm() {
         (status.is_healthy() && status.is_level() && status.survives_failures == 1).then_some(())
     });
     assert_eq!(add(cluster.nodes[old].durus, 5), "1 2 4 5");
+    assert_eq!(crate::low_space::low_space_setting(&cluster), "on");
     let log = cluster.nodes[old].log_text();
     assert!(log.contains("belongs to a cluster that was replaced"), "the old node has to say so");
     // What only the old node had is kept.

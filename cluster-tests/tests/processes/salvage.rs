@@ -208,6 +208,7 @@ fn a_single_node_is_salvaged_while_it_runs_and_when_it_does_not_start() {
     accept(&cluster, &listed);
     cluster.launch(0);
     check_works(&cluster, &[0], "AFTER FIRST empty");
+    assert_eq!(crate::low_space::low_space_setting(&cluster), "on");
     cluster.finish();
 }
 

@@ -227,6 +227,7 @@ fn a_restored_cluster_has_the_old_settings_and_the_archive_only_if_it_takes_it_o
     let rehearsal = hosts.start(1, &format!("packmaster serve --restore '{archive}'"));
     rehearsal.wait_for_text("serving as master");
     shows(&hosts, 1, "config show", "3days 5h");
+    hosts.type_in(1, "packmaster ctl config show | grep -E 'pack.on_low_space +on '");
     shows(&hosts, 1, "status", "no backup");
     rehearsal.stop();
     assert_eq!(sums(&hosts), before);
