@@ -61,6 +61,7 @@ pub const KINDS: &[ProblemKind] = &[
     kind("proxy_not_ready", Warning, proxies::not_ready),
     kind("proxy_of_other_cluster", Warning, proxies::of_other_cluster),
     kind("connection_refused", Warning, peers::refused),
+    kind("unknown_caller", Warning, peers::unknown_caller),
     kind("duplicate_node", Warning, peers::duplicates),
     kind("configuration_differs", Warning, peers::configured_differently),
     kind("no_space_for_pack", Warning, space::no_space_for_pack),

@@ -104,6 +104,8 @@ fn without_a_marker_members_hold_back_only_a_node_without_commits() {
         let mut down = status.problems.iter().filter(|problem| problem.code == "node_down");
         down.any(|problem| problem.text.contains("another database"))
     });
+    hosts.advice(0, "A lost disk");
+    hosts.refuses(0, "packmaster status --check", "a second database");
     other.stop();
     hosts.wait_until(1, "its end", |status| status.nodes[0].state.starts_with("down"));
     let _other = start(&mut hosts, 0, &line);

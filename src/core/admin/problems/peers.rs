@@ -6,7 +6,9 @@ use packmaster_proto::control::OddityKind;
 
 use super::{Facts, Finding, read_log};
 use crate::admin::advice::{Advice, TWIN_SEEN_S_MAX, stop_twin};
+use crate::admin::authority;
 use crate::admin::model::{NodeAnomalyStatus, NodeStatus, STARTING, Status};
+use crate::types::NodeId;
 
 /// For how long an implausible message is listed. The node's row keeps it longer.
 const IMPLAUSIBLE_LISTED_S: f64 = 3600.0;
@@ -31,6 +33,27 @@ fn current_reports<'a>(
     node.disbelieved.iter().filter(move |report| {
         report.is(kind) && status.node(&report.seen_by).is_some_and(|reporter| reporter.answering)
     })
+}
+
+/// A single node that others keep calling may have created its database in place of a lost member.
+pub(super) fn unknown_caller(facts: &Facts<'_>) -> Vec<Finding> {
+    let [member] = &facts.view.state.members[..] else { return Vec::new() };
+    let Some(report) = authority::report(facts.view, NodeId(member.id)) else { return Vec::new() };
+    if report.refused_caller.is_empty() {
+        return Vec::new();
+    }
+    let name = &member.name;
+    let caller = &report.refused_caller;
+    let text = format!(
+        "A program at {caller} keeps connecting to {name}, and the two do not accept each other's certificates. If \
+         {name} was a member of a cluster before, it now serves a second database."
+    );
+    let advice = format!(
+        "packmaster status  # on {caller}: shows which cluster looks for {name}. If {name} belongs to that cluster, \
+         stop {name}, and mount its old disk or follow \"A lost disk\" in guides/trouble.md. Otherwise check the \
+         clock of that host, or stop that program"
+    );
+    vec![Finding::new(text, advice).about(name)]
 }
 
 pub(super) fn broken_links(facts: &Facts<'_>) -> Vec<Finding> {

@@ -2,7 +2,8 @@
 //! `callers` of the enrolment endpoint, keeps certificates current in the `background`, and has the node admitted
 //! (`joining`). `sharing` merges its ledger with those of the other members. `recovery` and `moving` bring the node
 //! back when the members refuse it or cannot find it, and `clocks` finds out whether a wrong clock is the reason.
-//! `removal` keeps the CA key in the cluster. The `console` says when the node is ready.
+//! `removal` keeps the CA key in the cluster, and `refusals` notices callers of another cluster. The `console` says
+//! when the node is ready.
 
 mod background;
 mod callers;
@@ -11,14 +12,16 @@ mod console;
 mod joining;
 mod moving;
 mod recovery;
+mod refusals;
 mod removal;
 mod requests;
 mod sharing;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
 pub(in crate::node) use background::run_background;
 pub(in crate::node) use callers::{EnrolmentCaller, EnrolmentMessage, answer_caller};
@@ -66,6 +69,7 @@ pub(crate) struct EnrolmentService {
     reached: Mutex<BTreeMap<String, String>>,
     /// The clocks of the members that run, but have no connection with this node.
     clocks: Mutex<Vec<ClockReading>>,
+    refused_handshakes: Mutex<refusals::RefusedHandshakes>,
     moves: (mpsc::Sender<Move>, tokio::sync::Mutex<mpsc::Receiver<Move>>),
     /// Held while an order is carried out. `refusing` is held while a wrong token waits for its refusal.
     ordering: tokio::sync::Mutex<()>,
@@ -102,11 +106,17 @@ impl EnrolmentService {
             copies: Mutex::default(),
             reached: Mutex::default(),
             clocks: Mutex::default(),
+            refused_handshakes: Mutex::default(),
             moves: (sender, receiver.into()),
             ordering: Default::default(),
             refusing: Default::default(),
             log: log.clone(),
         })))
+    }
+
+    /// Records that a TLS handshake on the peer port has failed because one side refused the other.
+    pub(in crate::node) fn note_refused_handshake(&self, caller: IpAddr) {
+        lock(&self.refused_handshakes).note(caller, Instant::now());
     }
 
     pub(in crate::node) fn is_private(&self) -> bool {

@@ -186,6 +186,11 @@ async fn serve(port: Arc<PeerPortContext>, stream: TcpStream, from: SocketAddr, 
             debug!(port.log, "connection on the peer port lost"; "from" => from, "why" => %error);
         }
         Err(wrong) => {
+            if let ProtocolError::Handshake(HandshakeError::Refused(_)) = wrong
+                && let Some(enrolment) = port.gateway.enrolment()
+            {
+                enrolment.note_refused_handshake(from.ip().to_canonical());
+            }
             // Invalid frames also come from admitted members.
             if !matches!(wrong, ProtocolError::Frame(_) | ProtocolError::UnknownKind) {
                 port.admission.count(PortKind::Peer);

@@ -118,7 +118,10 @@ fn report(this: &EnrolmentService) -> Result<EnrolmentReport> {
     let mut clocks = lock(&this.clocks).clone();
     // An agreeing clock confirms an expiry, which the core may still know of after the renewal.
     clocks.retain(|reading| reading.ahead_s != 0 || !certificate.is_valid_now());
+    let refused_caller =
+        lock(&this.refused_handshakes).persistent_caller(Instant::now().into_std());
     Ok(EnrolmentReport {
+        refused_caller: refused_caller.map(|caller| caller.to_string()).unwrap_or_default(),
         authority: HEXLOWER.encode(&bundle.newest().fingerprint),
         since_s: u64::try_from(bundle.newest().since).unwrap_or(0),
         has_key,
