@@ -18,6 +18,11 @@ fn a_key_with_a_wrong_mode_is_not_taken_for_lost() {
             assert!(!refusal.contains("--replace"), "{refusal}");
         }
     }
+    hosts.refuses(
+        1,
+        "packmaster ctl member remove n1 --force --reason test",
+        "the mode of its files",
+    );
     hosts.type_in(0, "chmod 600 site.packmaster/authority/ca.key; packmaster invite");
 }
 

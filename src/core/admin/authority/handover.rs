@@ -34,7 +34,7 @@ pub fn key_handover<'a>(status: &'a Status, name: &str, force: bool) -> KeyHando
     if member.answering && authority.holders.contains(&member.name) {
         return copy_from(member, status, authority);
     }
-    if force || authority.holders.iter().filter_map(|holder| status.node(holder)).any(stays) {
+    if authority.holders.iter().filter_map(|holder| status.node(holder)).any(stays) {
         return KeyHandover::NotNeeded;
     }
     let name = &member.name;
@@ -47,7 +47,7 @@ pub fn key_handover<'a>(status: &'a Status, name: &str, force: bool) -> KeyHando
     let is_holder = authority.holders.contains(name) || authority.inaccessible.contains(name);
     // A member that has not answered since the asked node started has reported nothing.
     let is_unknown = !member.answering && authority.not_trusting.contains(name);
-    if !is_holder && !is_unknown {
+    if force || (!is_holder && !is_unknown) {
         return KeyHandover::NotNeeded;
     }
     KeyHandover::Refused(format!(

@@ -295,7 +295,10 @@ fn no_holder(status: &Status) -> Result<Value> {
         [node] if status.master.is_some() => removal_of_lost_holder(&node.name),
         _ => "packmaster ctl authority --replace --force".to_owned(),
     };
-    refuse(format!("{problem}. Only if the key is lost: {commands}"))
+    refuse(format!(
+        "{problem}. If that member is to return on a new disk, follow \"A lost disk\" in \
+        guides/trouble.md. Only if the key is lost: {commands}"
+    ))
 }
 
 /// Whether no holder of the CA key answers, or the member `copy_key_to` does not answer.
