@@ -40,6 +40,11 @@ fn a_node_that_began_without_a_file_waits_for_its_directory() {
     assert_eq!(hosts.type_in(0, &get("2972")), "orders");
     node.stop();
 
+    // Only the configuration and the certificates are left.
+    hosts.type_in(0, "find disk/n1 -maxdepth 1 ! -type d ! -name packmaster.toml -delete");
+    hosts.refuses(0, "packmaster join --data disk/n1", "has no database");
+    hosts.refuses(0, "packmaster node --config disk/n1/packmaster.toml", START_OVER);
+
     hosts.type_in(0, "rm -r disk");
     let printed = hosts.refuses(0, line, START_OVER);
     hosts.type_in(0, after(&printed, START_OVER));

@@ -36,6 +36,13 @@ fn a_directory_of_another_user_is_not_taken_for_missing() {
     );
     hosts.type_in(0, "chmod 644 site.durus; mkdir -m 700 closed; cp site.durus closed");
     hosts.serve().stop();
+    super::right_database::start(
+        &mut hosts,
+        0,
+        "packmaster serve --file new.durus --data closed/new",
+    )
+    .stop();
+    hosts.type_in(0, "chmod 644 new.durus.created-*");
     hosts.type_in(0, "cp -a site.packmaster copy; chown -R 65534 copy; chmod 0 copy/current.durus");
     for command in [
         "ctl rescue show copy",
@@ -43,6 +50,7 @@ fn a_directory_of_another_user_is_not_taken_for_missing() {
         "shelf repair copy/current.durus",
         "serve --file site.durus",
         "serve --file closed/site.durus --data open/data",
+        "serve --file new.durus",
         "join --data site.packmaster",
         "ctl rescue show site.packmaster",
         "ctl salvage site.packmaster",

@@ -25,6 +25,7 @@ pub(super) fn check_markers(
     let mut obstacles = Vec::new();
     for marker in creation_mark::find(file, home.path()) {
         if is_empty && !(names_directory && has_database(&marker.data)) {
+            EnrolmentDirectory::new(&marker.data)?.check_access()?;
             obstacles.push(marker);
         } else {
             errln!(

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use packmaster_core::storage::task::CURRENT;
+use packmaster_core::storage::task::{CURRENT, FIRST};
 use packmaster_proto::entry::Token;
 use packmaster_server::config::{DURUS_PORT, OneOrMore, RawConfig, host_and_port};
 use packmaster_server::enrolment::address::{self, HTTP_PLUS, LOOPBACK, PEER_PLUS, joined};
@@ -241,6 +241,12 @@ fn start_node(home: &EnrolmentDirectory, token: Option<&Token>, args: &Args) -> 
         },
         _ => home.read_node()?,
     };
+    ensure!(
+        has_data || raw.join.is_some() || home.path().join(FIRST).exists(),
+        "{} has no database, and its node knows no other members to get one from. Put the files back, or restore a \
+         backup as guides/backup.md describes",
+        home.path().display()
+    );
     let raw = with_addresses(raw, args)?;
     if is_new {
         check_peer_port(&raw)?;

@@ -66,7 +66,10 @@ pub(in crate::node) fn begin(
     let (before, verified) = kept.unzip();
     let (locked, imported) = match before {
         Some(PreparedDataDirectory { disk, lock, imported, .. }) => ((disk, lock), imported),
-        None => (lock(config)?, None),
+        None => {
+            creation_mark::check(config)?;
+            (lock(config)?, None)
+        }
     };
     on_locked();
     let mut prepared = prepare_locked(locked, config, new_disk, log)?;

@@ -9,10 +9,14 @@ use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use packmaster_core::storage::task::CURRENT;
+use packmaster_core::admin::shell::quoted;
+use packmaster_core::datadir::identity;
+use packmaster_core::storage::task::{CURRENT, FIRST};
 use packmaster_core::storage::whole;
 
+use crate::config::Config;
 use crate::disk::posix::PosixDisk;
+use crate::enrolment;
 use crate::enrolment::home::EnrolmentDirectory;
 use crate::enrolment::original::ImportedFileStamp;
 use crate::system::with_suffix;
@@ -50,6 +54,30 @@ pub fn find(file: &Path, data: &Path) -> Vec<CreationMarker> {
         }
     }
     found
+}
+
+/// Refuses the start of a node that would create an empty database in place of the one that its marker names. A service
+/// starts its node without `serve`, which would have checked that.
+pub(in crate::node) fn check(config: &Config) -> enrolment::Result<()> {
+    let Some(home) = EnrolmentDirectory::of_node(config) else { return Ok(()) };
+    let data = home.path();
+    // With one of these files, the node notices by itself what it has lost.
+    let has_traces = [CURRENT, FIRST, identity::NAME]
+        .iter()
+        .any(|name| data.join(name).symlink_metadata().is_ok());
+    if has_traces || config.join.is_some() {
+        return Ok(());
+    }
+    let Some(original) = home.note()?.original else { return Ok(()) };
+    let Some(marker) = places(&original.path, data).into_iter().find(|path| path.is_file()) else {
+        return Ok(());
+    };
+    enrolment::refuse(format!(
+        "the database in {} is gone: put its files back, or restore a backup as guides/backup.md describes. To start \
+         over with an empty database: rm {}",
+        data.display(),
+        quoted(&marker.to_string_lossy())
+    ))
 }
 
 /// Writes the marker of a node that needs one, unless it exists. Does nothing before the directory has a database, so
