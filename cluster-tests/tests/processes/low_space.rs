@@ -169,6 +169,35 @@ fn commits_leave_a_slow_pack_the_space_that_it_needs() {
 }
 
 #[test]
+fn a_master_whose_disk_is_nearly_full_stays_until_the_pack_has_ended() {
+    if !small_disks("low space") {
+        return;
+    }
+    let cluster = Builder::default().steady().small_disks_mib(DISK_MIB).start();
+    let master = cluster.master();
+    let name = cluster.nodes[master].name.clone();
+    make_garbage(&cluster, 1, 50);
+    cluster.wait_level();
+    set(&cluster, "pack.rate", "1KiB");
+    cluster.ctl(&["pack"]).done();
+    cluster.wait_logged(master, "pack: marking", 1);
+    cluster.nodes[master].small_disk().fill(15 << 20);
+    for node in 0..3 {
+        cluster.wait_for("the report of the master's disk", 60, |cluster| {
+            let json = cluster.ctl_on(node, &["status"]).stdout;
+            let status: Status = serde_json::from_str(&json).ok()?;
+            status.node(&name)?.failing.as_ref().map(drop)
+        });
+    }
+    set(&cluster, "pack.rate", "default");
+    wait_generation(&cluster, 2);
+    assert_eq!(packs_started(&cluster), 1);
+    cluster.nodes[master].small_disk().empty();
+    cluster.wait_healthy();
+    cluster.finish();
+}
+
+#[test]
 fn one_small_disk_starts_a_pack_while_another_voter_is_down() {
     if !small_disks("low space") {
         return;

@@ -27,6 +27,7 @@ use crate::control::{ElectionPhase, LOW_SPACE_LEVEL};
 use crate::delays::{FENCE_AGAIN_MS, PROPOSE_AGAIN_MS, RetryTimer};
 use crate::mutants::{self, Mutant};
 use crate::plausible::EPOCH_AHEAD_MAX;
+use crate::policy::commit_space;
 use crate::policy::quorums::reports_needed;
 use crate::types::{BootId, Epoch, Generation, NodeId, Now, PackId};
 
@@ -472,6 +473,10 @@ impl Controller {
         else {
             return false;
         };
+        // The election would cancel the pack that is about to free space.
+        if view.state.pack().is_some() && commit_space::is_only_nearly_full(beat) {
+            return false;
+        }
         let why = format!("{} reports: {}", name(view, master), beat.failing);
         let target = match beat.space.map_or(0, |space| space.wanted_bytes) {
             0 => view.best_in_step(master, |_| true),

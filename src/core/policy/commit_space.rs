@@ -61,6 +61,12 @@ pub fn is_full(beat: &Beat) -> bool {
     beat.space.is_some_and(|space| space.is_full)
 }
 
+/// Whether the node reports no other failure than a nearly full disk, on which commits still fit.
+pub fn is_only_nearly_full(beat: &Beat) -> bool {
+    beat.space
+        .is_some_and(|space| space.is_only_failure && !space.is_full && space.wanted_bytes == 0)
+}
+
 /// Whether the node works, apart from a disk that is full or nearly full.
 pub fn works_apart_from_space(beat: &Beat) -> bool {
     beat.failing.is_empty() || beat.space.is_some_and(|space| space.is_only_failure)
