@@ -101,7 +101,11 @@ fn a_single_node_refuses_only_the_commits_that_do_not_fit() {
     client.commit("import os; root['n'] = 1");
     cluster.nodes[0].small_disk().fill(3 << 20);
     assert_eq!(client.run(LARGE_COMMIT), "WriteConflictError");
-    wait_until_refused(&cluster);
+    cluster.wait_for("the status to name the refusal", PATIENCE_S, |cluster| {
+        problem_codes(cluster).iter().any(|code| code == "large_commit_refused").then_some(())
+    });
+    let advice = cluster.ctl(&["status"]).json()["next"][0].to_string();
+    assert!(advice.contains("n1 has no space for"), "{advice}");
     assert_eq!(client.run(SMALL_COMMIT), "done");
 
     cluster.nodes[0].small_disk().empty();
@@ -131,6 +135,10 @@ fn a_master_with_a_full_disk_hands_over_and_sends_its_clients_away_when_it_lacks
     assert!(cluster.has_ended(full).is_none());
     assert!(problem_codes(&cluster).contains(&"disk_full".to_owned()));
     assert!(Client::connect(cluster.nodes[full].durus).is_err());
+    cluster.ctl(&["pack", "--wait"]).done();
+    cluster.wait_for("the space that the node needs", PATIENCE_S, |cluster| {
+        cluster.ctl(&["status"]).stdout.contains("for the packed file").then_some(())
+    });
 
     cluster.nodes[full].small_disk().empty();
     cluster.wait_healthy();

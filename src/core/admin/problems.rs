@@ -20,7 +20,7 @@ pub(super) mod space;
 use serde::{Deserialize, Serialize};
 
 use self::Severity::{Critical, Info, Warning};
-use self::full::DISK_FULL;
+use self::full::{DISK_FULL, LARGE_COMMIT_REFUSED};
 use super::advice::Advice;
 use super::model::{Status, Verdict};
 use super::shell::printable;
@@ -32,6 +32,7 @@ pub const KINDS: &[ProblemKind] = &[
     kind("unavailable", Critical, nodes::unavailable),
     kind("data_file_removed", Critical, data::file_removed),
     kind("transactions_lost", Critical, data::transactions_lost),
+    kind(LARGE_COMMIT_REFUSED, Warning, full::large_commit_refused),
     kind(DISK_FULL, Warning, full::disk_full),
     kind("node_down", Warning, nodes::down),
     kind("node_quarantined", Warning, nodes::quarantined),
@@ -220,6 +221,10 @@ pub(super) fn add_to(status: &mut Status, view: &ClusterView, advice: &[Advice])
             if kind.severity.needs_operator() && !status.next.contains(&problem.advice) {
                 status.next.push(problem.advice.clone());
             }
+        }
+        if kind.code == LARGE_COMMIT_REFUSED {
+            // It makes the verdict degraded, and no advice about a single node covers it.
+            status.next.insert(0, problem.advice.clone());
         }
         status.problems.push(problem);
     }

@@ -8,7 +8,8 @@ use crate::admin::certificate::expiry_text;
 use crate::admin::model::{CertificateStatus, NodeStatus};
 use crate::admin::problems::space;
 use crate::admin::view::ClusterView;
-use crate::types::NodeId;
+use crate::policy::disk_space;
+use crate::types::{NodeId, bytes_text};
 
 /// The most urgent advice for this node.
 pub(super) fn for_node(view: &ClusterView, member: &Member, node: &NodeStatus) -> Option<Advice> {
@@ -97,7 +98,10 @@ pub(super) fn for_node(view: &ClusterView, member: &Member, node: &NodeStatus) -
         return Some(Advice::LookAtDirectory { at, why });
     }
     // A node only reports `failing` about its disk.
-    if let Some(why) = node.failing.clone() {
+    if let Some(mut why) = node.failing.clone() {
+        if let Some(needed_bytes) = space_for_missed_pack(view, node) {
+            why += &format!(", and it needs {} free for the packed file", bytes_text(needed_bytes));
+        }
         return Some(Advice::LookAtDisk { at, why });
     }
     if let Some(why) = node.odd_build.clone() {
@@ -116,6 +120,13 @@ pub(super) fn for_node(view: &ClusterView, member: &Member, node: &NodeStatus) -
     }
     let short = space::shortage(view, member);
     short.map(|why| Advice::FreeSpaceToPack { at, why: why.to_string() })
+}
+
+/// The free bytes that the node needs for the current generation's file. None if it has that file.
+fn space_for_missed_pack(view: &ClusterView, node: &NodeStatus) -> Option<u64> {
+    let master = view.fresh_beat(view.open_master()?)?;
+    let has_missed_pack = (1..master.position.as_ref()?.generation).contains(&node.generation);
+    has_missed_pack.then(|| disk_space::for_base(master.file_bytes))
 }
 
 fn certificate_advice(at: NodeLocation, certificate: &CertificateStatus) -> Advice {

@@ -10,6 +10,8 @@ use crate::types::NodeId;
 
 /// The code of the problem that a member's disk is full.
 pub(super) const DISK_FULL: &str = "disk_full";
+/// The code of the problem that a recent commit did not fit, while smaller ones do.
+pub(super) const LARGE_COMMIT_REFUSED: &str = "large_commit_refused";
 
 impl Status {
     /// Whether the disk of the member with this name is full.
@@ -21,7 +23,21 @@ impl Status {
 }
 
 pub(super) fn commits_refused(facts: &Facts<'_>) -> Vec<Finding> {
-    let Some(bytes) = facts.view.refused_commit_bytes() else { return Vec::new() };
+    match facts.view.refused_commit_bytes() {
+        Some(0) => vec![refusal(facts, 0)],
+        _ => Vec::new(),
+    }
+}
+
+pub(super) fn large_commit_refused(facts: &Facts<'_>) -> Vec<Finding> {
+    match facts.view.refused_commit_bytes() {
+        Some(bytes @ 1..) => vec![refusal(facts, bytes)],
+        _ => Vec::new(),
+    }
+}
+
+/// The master refuses commits of `bytes` or more.
+fn refusal(facts: &Facts<'_>, bytes: u64) -> Finding {
     let text = format!("The master refuses {}.", refusal_text(facts.view, bytes));
     let short = facts.view.voters_without_space(bytes);
     let advice = match short.first().and_then(|id| facts.view.member(*id)) {
@@ -36,7 +52,7 @@ pub(super) fn commits_refused(facts: &Facts<'_>) -> Vec<Finding> {
         }
         None => Advice::ReadHistory.to_string(),
     };
-    vec![Finding::new(text, advice).only_listed()]
+    Finding::new(text, advice).only_listed()
 }
 
 pub(super) fn disk_full(facts: &Facts<'_>) -> Vec<Finding> {

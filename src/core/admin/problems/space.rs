@@ -8,7 +8,8 @@ use crate::admin::render::{bytes, seconds};
 use crate::admin::view::ClusterView;
 use crate::control::settings::packs_on_low_space;
 use crate::control::{DecisionKind, LOW_SPACE_LEVEL, PACK_ON_LOW_SPACE};
-use crate::policy::disk_space::{self, FREE_BYTES_MIN, SpaceShortage};
+use crate::policy::commit_space;
+use crate::policy::disk_space::{self, SpaceShortage};
 use crate::policy::keep::release_text;
 use crate::policy::low_space::failures_in_a_row;
 use crate::types::NodeId;
@@ -155,6 +156,10 @@ fn forecast(beat: &Beat) -> String {
             u128::from(left_bytes) * u128::from(DAY_MS) / u128::from(space.growth_bytes_per_day);
         time_left(u64::try_from(ms).unwrap_or(u64::MAX))
     };
+    let growth = format!(" Disk use grows by {} per day.", bytes(space.growth_bytes_per_day));
+    if commit_space::is_full(beat) {
+        return growth;
+    }
     let room_bytes = disk_space::room_bytes(beat);
     let fits = match room_bytes.checked_sub(disk_space::for_pack_of(beat)) {
         // Live data takes its own space, and 1.25 times as much for a pack.
@@ -165,9 +170,8 @@ fn forecast(beat: &Beat) -> String {
         None => String::new(),
     };
     format!(
-        " Disk use grows by {} per day. At that rate, {fits}the time left until the disk is full is about {}.",
-        bytes(space.growth_bytes_per_day),
-        time_for(room_bytes.saturating_sub(FREE_BYTES_MIN))
+        "{growth} At that rate, {fits}the time left until the disk is full is about {}.",
+        time_for(room_bytes)
     )
 }
 
@@ -248,7 +252,7 @@ mod tests {
         assert_eq!(
             forecast(&view.heard[&NodeId(1)].beat),
             " Disk use grows by 1.0 MiB per day. At that rate, a pack fits for about 8 days, and the time left until \
-             the disk is full is about 43 days."
+             the disk is full is about 59 days."
         );
     }
 }

@@ -98,6 +98,7 @@ fn need(id: NodeId, beat: &Beat, cx: &Context) -> DataExpectedFromMaster {
         !members::is_witness(cx)
             && local_file::is_current_file(cx)
             && !cx.file.cutting()
+            && !cx.file.awaits_space()
             && cx.file.durable().seq == tip
             && !is_damaged(beat.rot.as_deref())
             && !is_damaged(local_file::rot_report(cx).as_ref())
