@@ -172,11 +172,17 @@ impl Hosts {
     }
 
     pub fn writers(&self, host: usize, name: &str) -> Writers {
+        self.paced_writers(host, name, 0.02)
+    }
+
+    /// Writers that pause for `pause_s` seconds after each commit.
+    pub fn paced_writers(&self, host: usize, name: &str, pause_s: f64) -> Writers {
+        let pace = format!("--pace={pause_s}");
         let journal = self.dir.path().join(name);
         let args = [
             "--ports=2972",
             "--clients=2",
-            "--pace=0.02",
+            &pace,
             "--prefix",
             name,
             "--journal",

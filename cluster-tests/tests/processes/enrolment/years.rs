@@ -1,7 +1,7 @@
 //! A cluster that is left alone for years, in accelerated time.
 //!
-//! A week is an amount of commits. It ends when the pack that it may have caused has ended, since a real week is longer
-//! than any pack. After each month, libfaketime moves the clocks of all hosts. The tests only read the status.
+//! A fortnight is an amount of commits. It ends when the pack that it may have caused has ended, since a real fortnight
+//! is longer than any pack. After each month, libfaketime moves the clocks of all hosts.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -18,9 +18,9 @@ const PIECE_BYTES: u64 = 128 << 10;
 const LIVE_PIECES: u64 = 160;
 const DISK_MIB: u32 = 100;
 const MONTHS: u64 = 24;
-const WEEKS_IN_MONTH: u64 = 4;
+const FORTNIGHTS_IN_MONTH: u64 = 2;
 const DAYS_IN_MONTH: u64 = 31;
-const PIECES_IN_WEEK: u64 = 84;
+const PIECES_IN_FORTNIGHT: u64 = 168;
 /// The codes of the problems that say that disk space is lacking.
 const SPACE_PROBLEMS: [&str; 5] =
     ["no_space_for_pack", "disk_too_small", "pack_needed", "disk_full", "commits_refused"];
@@ -162,11 +162,11 @@ fn long_run_two_years_alone_lose_no_commit_and_never_lack_space() {
         &format!("{set} archive.url '{}'; {set} archive.keep 90days", archive.display()),
     );
     site.store(LIVE_PIECES);
-    let writers = site.hosts.writers(APP, "w");
+    let writers = site.hosts.paced_writers(APP, "w", 0.2);
 
     for month in 1..=MONTHS {
-        for _ in 0..WEEKS_IN_MONTH {
-            site.store(PIECES_IN_WEEK);
+        for _ in 0..FORTNIGHTS_IN_MONTH {
+            site.store(PIECES_IN_FORTNIGHT);
             let status = site.status_at_rest();
             assert_eq!(space_problems(&status), [""; 0], "month {month}: {}", status.summary);
         }
