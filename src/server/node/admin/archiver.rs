@@ -19,8 +19,10 @@ use anyhow::{Result, anyhow, bail, ensure};
 use packmaster_core::admin::generations::GenerationListing;
 use packmaster_core::control::{ARCHIVE_URL, Settings};
 use packmaster_core::delays::ARCHIVE_FAILED_MS;
+use packmaster_core::disk_space;
 use packmaster_core::replica::{ReplicaError, ReplicaFile};
 use packmaster_core::storage::Disk;
+use packmaster_core::storage::task::CURRENT;
 use packmaster_core::types::{Generation, Seq};
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{ArchiveOrders, ArchiveTurn, ClusterTime};
@@ -77,7 +79,7 @@ struct ArchiverAssignment {
     is_doubted: AtomicBool,
     /// An update has changed more than the end of the newest folder, or has seen such a change.
     needs_review: AtomicBool,
-    /// A pack has ended. The nodes keep the older file until the next update, and may need its space.
+    /// A pack has ended on a small disk. The nodes keep the older file until the next update, and may need its space.
     has_new_generation: AtomicBool,
     /// An update has succeeded in this term.
     has_uploaded: AtomicBool,
@@ -143,8 +145,11 @@ fn take_turns(asker: &CoreClient, directory: &Path, log: &Logger) {
         let time = orders.time.take().unwrap_or_default();
         orders.backup_wall_us = 0;
         let previous = std::mem::replace(&mut generation, std::mem::take(&mut orders.generation));
-        if let Some(term) = &term {
-            term.has_new_generation.fetch_or(generation != previous, Ordering::Relaxed);
+        if let Some(term) = &term
+            && generation != previous
+            && is_space_tight(&*asker.disk, directory)
+        {
+            term.has_new_generation.store(true, Ordering::Relaxed);
         }
         believed_time.update(time, Instant::now());
         mount.begin_if_due(&orders.url, known.as_ref());
@@ -170,6 +175,12 @@ fn take_turns(asker: &CoreClient, directory: &Path, log: &Logger) {
         sleep(pause);
     }
     term.inspect(|term| term.is_over.store(true, Ordering::Relaxed));
+}
+
+/// Whether less than twice the space for a pack is free, so that the next pack may need the space of older files.
+fn is_space_tight(disk: &dyn Disk, directory: &Path) -> bool {
+    let file_bytes = std::fs::metadata(directory.join(CURRENT)).map_or(0, |file| file.len());
+    disk.free_bytes().is_ok_and(|free_bytes| free_bytes / 2 < disk_space::for_base(file_bytes))
 }
 
 impl ArchiverAssignment {
@@ -215,7 +226,7 @@ impl ArchiverAssignment {
         !self.is_over.load(Ordering::Relaxed)
     }
 
-    /// Like `rest_until`, but also ends after a pack.
+    /// Like `rest_until`, but also ends with `has_new_generation`.
     fn rest_until_update(&self, due: Instant) -> bool {
         while self.rest_until(due.min(Instant::now() + TURN_EVERY)) {
             if self.has_new_generation.swap(false, Ordering::Relaxed) || Instant::now() >= due {
