@@ -254,7 +254,7 @@ impl EnrolmentDirectory {
 
 /// Whether this user lacks the permission to read the file or directory, or to look for it.
 pub(super) fn is_denied(path: &Path) -> bool {
-    std::fs::File::open(path).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
+    rustix::fs::access(path, rustix::fs::Access::READ_OK) == Err(rustix::io::Errno::ACCESS)
 }
 
 pub(crate) fn failed(path: &Path, source: io::Error) -> EnrolmentError {
