@@ -40,6 +40,7 @@ impl World {
         }
         self.rest_equal();
         self.stay_low_without_garbage();
+        self.give_up_older_files();
         self.hosts.iter().for_each(|host| host.medium.lock().set_capacity(None));
         self.rest_equal();
     }
@@ -77,6 +78,23 @@ impl World {
             );
         }
         self.count("pack for low space");
+    }
+
+    /// Another program takes all the room. A node must then not keep the file of an older generation.
+    fn give_up_older_files(&mut self) {
+        self.hosts.iter().for_each(|host| host.medium.lock().fill(FREE_BYTES_MIN));
+        self.until(self.now + REST_US, |_| false);
+        for host in &self.hosts {
+            let disk = host.medium.lock();
+            let names = disk.durable_names().keys();
+            let files = Vec::from_iter(
+                names.filter(|name| name.starts_with('g') && name.ends_with(".durus")),
+            );
+            assert!(
+                files.len() <= 1,
+                "violated GarbageNeverFillsDisks: a disk without room has {files:?}"
+            );
+        }
     }
 
     /// Another program takes most of the room. One more pack may help, but no second one can.
