@@ -10,11 +10,10 @@ import json
 import random
 import time
 
+import common
 from durus.btree import BTree
 from durus.connection import Connection
 from durus.persistent_dict import PersistentDict
-
-import common
 
 
 def piece(number, size):
