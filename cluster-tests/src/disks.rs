@@ -93,7 +93,8 @@ fn unmount_stale() {
         if let Some(pid) = source.strip_prefix(SOURCE)
             && !Path::new("/proc").join(pid).exists()
         {
-            unmount(Path::new(at));
+            // The kernel writes a space in a path like this.
+            unmount(Path::new(&at.replace("\\040", " ")));
         }
     }
 }
