@@ -13,7 +13,8 @@ use packmaster::admin::model::{Status, Verdict};
 
 use super::hosts::{APP, Hosts, SERVE, Terminal, wait_for};
 
-const PIECE_BYTES: u64 = 128 << 10;
+/// Durus stores this many random bytes in a record of 128 KiB.
+const PIECE_BYTES: u64 = 107_700;
 /// The live data is 20 MiB.
 const LIVE_PIECES: u64 = 160;
 const DISK_MIB: u32 = 100;
