@@ -20,10 +20,10 @@ fn configuration_for_three_hosts_is_valid_on_each_host() {
     }
 }
 
-/// Rotates the log as deploy/debian/logrotate does: the file is renamed, then the node gets SIGHUP.
+/// Rotates the log as deploy/packages/logrotate does: the file is renamed, then the node gets SIGHUP.
 #[test]
 fn sighup_after_log_rotation_opens_a_new_file() {
-    assert!(include_str!("../../../deploy/debian/logrotate").contains("--signal=HUP packmaster"));
+    assert!(include_str!("../../../deploy/packages/logrotate").contains("--signal=HUP packmaster"));
     let dir = TempDir::new().expect("create a directory");
     let (log, old) = (dir.path().join("packmaster.log"), dir.path().join("packmaster.log.1"));
     let mut cluster =
