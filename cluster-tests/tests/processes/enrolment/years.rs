@@ -1,10 +1,12 @@
 //! A cluster that is left alone for years, in accelerated time.
 //!
 //! A fortnight is an amount of commits. It ends when the pack that it may have caused has ended, since a real fortnight
-//! is longer than any pack. After each month, libfaketime moves the clocks of all hosts.
+//! is longer than any pack. After each month, libfaketime moves the clocks of all hosts. So what has a daily budget,
+//! like the verification of the archive, gets one budget in a month, and catches up in single days at the end.
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use cluster_tests::disks::SmallDisk;
 use cluster_tests::fixture::print;
@@ -22,6 +24,8 @@ const MONTHS: u64 = 24;
 const FORTNIGHTS_IN_MONTH: u64 = 2;
 const DAYS_IN_MONTH: u64 = 31;
 const PIECES_IN_FORTNIGHT: u64 = 168;
+/// Reading a daily budget of 256 MiB at the default `scrub.rate` takes 16 s.
+const QUIET_DAY: Duration = Duration::from_secs(20);
 /// The codes of the problems that say that disk space is lacking.
 const SPACE_PROBLEMS: [&str; 5] =
     ["no_space_for_pack", "disk_too_small", "pack_needed", "disk_full", "commits_refused"];
@@ -130,6 +134,21 @@ impl Site {
         })
     }
 
+    /// Moves the clocks from `today` on, day by day, until a verification has read the archive that exists today.
+    fn let_verification_catch_up(&self, today: u64) {
+        for days in 1..=DAYS_IN_MONTH {
+            self.set_clock(today + days);
+            let day_ends = Instant::now() + QUIET_DAY;
+            while Instant::now() < day_ends {
+                let archive = self.status_at_rest().backups.archive.unwrap();
+                if archive.verified_seconds_ago.is_some_and(|ago| ago < (days * 86_400) as f64) {
+                    return;
+                }
+            }
+        }
+        panic!("the archive was not verified in a month: {:?}", self.status_at_rest().backups);
+    }
+
     fn wait_until_check_passes(&self) {
         wait_for("a status without problems", || {
             self.hosts.attempt(0, "packmaster status --check")
@@ -180,6 +199,7 @@ fn long_run_two_years_alone_lose_no_commit_and_never_lack_space() {
     }
 
     assert!(site.stored_pieces >= 50 * LIVE_PIECES);
+    site.let_verification_catch_up(MONTHS * DAYS_IN_MONTH);
     site.wait_until_check_passes();
     site.check_pieces("--port=2972");
     site.hosts.check(writers, APP, "--port=2972");
