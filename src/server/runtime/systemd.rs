@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use packmaster_core::admin::readiness::{ReadinessFailure, is_ready};
 use packmaster_core::delays::CUT_OFF_MS;
-use sd_notify::NotifyState::{self, Custom, Ready, Status, Stopping, WatchdogUsec};
+use sd_notify::NotifyState::{self, Custom, Ready, Status, Stopping};
 use tokio::sync::oneshot;
 
 use crate::system::lock;
@@ -25,6 +25,9 @@ use crate::telemetry::http;
 
 /// How many times the watchdog is fed within its time limit.
 const FEEDS: u32 = 4;
+/// The watchdog's time limit while the process waits. A limit of 0 would mean none, but systemd 239 then lets the
+/// running timer expire.
+const WATCHDOG_SUSPENDED: Duration = Duration::from_secs(100 * 365 * 86_400);
 /// How often a node's readiness is read. Together with `CUT_OFF_MS`, the delay stays below two seconds.
 const READINESS_EVERY: Duration = Duration::from_millis(400);
 const _: () = assert!(READINESS_EVERY.as_millis() + (CUT_OFF_MS as u128) < 2000);
@@ -99,10 +102,18 @@ pub fn status(text: &str) {
     tell(&[Status(&text.replace('\n', " "))]);
 }
 
-/// Reports that the process is ready but waits indefinitely outside its run loop. Disables the watchdog.
+/// Reports that the process is ready but waits indefinitely outside its run loop. Suspends the watchdog.
 pub fn waiting(text: &str) {
     status(text);
-    tell(&[Ready, WatchdogUsec(0)]);
+    tell(&[Ready]);
+    if sd_notify::watchdog_enabled().is_some() {
+        set_watchdog(WATCHDOG_SUSPENDED);
+    }
+}
+
+fn set_watchdog(limit: Duration) {
+    // `WatchdogUsec` cannot hold more than 71 minutes.
+    tell(&[Custom(&format!("WATCHDOG_USEC={}", limit.as_micros()))]);
 }
 
 /// Reports that the process is stopping. From now on the unit's `TimeoutStopSec` applies instead of the watchdog.
@@ -135,8 +146,7 @@ impl Watchdog {
         if let Some(limit) = sd_notify::watchdog_enabled() {
             let feed = || tell(&[NotifyState::Watchdog]);
             watchdog = Watchdog::calling(limit / FEEDS, feed)?;
-            // `WatchdogUsec` cannot hold more than 71 minutes.
-            tell(&[Custom(&format!("WATCHDOG_USEC={}", limit.as_micros()))]);
+            set_watchdog(limit);
         }
         tell(&[Ready, Status(text)]);
         *lock(&RUNNING) = Some(text.to_owned());
