@@ -94,6 +94,7 @@ messages!(
     control::TailLost,
     proxy::LinkMessage,
     proxy::Load,
+    control::ArchiveDirectory,
     control::ArchiveReport,
     control::Archiver,
     control::Restores,

@@ -7,12 +7,14 @@ use clap::error::{ContextKind, ErrorKind};
 use clap::{CommandFactory, FromArgMatches, Parser};
 use packmaster::tools::setup;
 use packmaster::{config, ctl, node, proxy, security, tools};
+use packmaster_server::{errln, sudo};
 
 /// A highly available storage server for Durus
 #[derive(Debug, Parser)]
 #[command(
     version = packmaster_server::system::VERSION_AND_PROFILE,
-    after_help = "The guides are in /usr/share/doc/packmaster/guides, and in deploy/guides of the source.\n\
+    after_help = "The guides are in share/doc/packmaster/guides below /usr or /usr/local, and in deploy/guides of \
+                  the source.\n\
                   Examples: packmaster serve --file site.durus\n  packmaster status   # in another terminal"
 )]
 struct Cli {
@@ -105,9 +107,22 @@ fn parse(mut words: Vec<OsString>) -> Result<Command, clap::Error> {
 }
 
 fn main() -> ExitCode {
-    match parse(ctl::member_as_argument(std::env::args_os().collect()))
-        .unwrap_or_else(|error| error.exit())
+    let words = ctl::member_as_argument(std::env::args_os().collect());
+    let command = parse(words).unwrap_or_else(|error| error.exit());
+    // As root, a node would leave files that its own user cannot read.
+    let may_run_as_root = !matches!(command, Command::Node(_) | Command::Cluster(_));
+    let code = run(command);
+    if code != ExitCode::SUCCESS
+        && may_run_as_root
+        && let Some(advice) = sudo::advice()
     {
+        errln!("{advice}");
+    }
+    code
+}
+
+fn run(command: Command) -> ExitCode {
+    match command {
         Command::Serve(args) => setup::serve::run(args),
         Command::Invite(args) => ctl::run(args.into()),
         Command::Join(args) => setup::join::run(&args),

@@ -18,6 +18,7 @@ pub mod proxy;
 pub mod runtime;
 pub mod salvage;
 pub mod security;
+pub mod sudo;
 pub mod system;
 pub mod telemetry;
 pub mod terminal;

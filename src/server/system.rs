@@ -64,6 +64,7 @@ pub fn normalised(path: &Path) -> io::Result<PathBuf> {
 
 /// The failure of `verb` on the file `name`.
 pub fn disk_error(verb: &'static str, name: &str, source: io::Error) -> DiskError {
+    crate::sudo::note_if_denied(&source);
     DiskError::Io { verb, name: name.to_owned(), source }
 }
 

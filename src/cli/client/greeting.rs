@@ -15,6 +15,7 @@ use packmaster_core::admin::shell;
 use packmaster_core::versions;
 use packmaster_proto::control::{Hello, Lane};
 use packmaster_server::security::{Credentials, Stream};
+use packmaster_server::sudo;
 use packmaster_server::system::lock;
 
 use super::frame::{ConnectionError, receive, send};
@@ -187,7 +188,10 @@ fn connect(address: &SocketAddr, patience: Duration) -> std::io::Result<TcpStrea
 
 fn connect_here(path: &str, patience: Duration) -> Result<Stream, ConnectionError> {
     let stream = super::here::connect(path).map_err(|error| match error.kind() {
-        ErrorKind::PermissionDenied => ConnectionError::NotPermitted,
+        ErrorKind::PermissionDenied => {
+            sudo::note_needs_root();
+            ConnectionError::NotPermitted
+        }
         ErrorKind::ConnectionRefused | ErrorKind::NotFound => ConnectionError::NoListener,
         _ => ConnectionError::Io(error),
     })?;

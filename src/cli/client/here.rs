@@ -72,6 +72,7 @@ pub(crate) fn home(
     if let Some(directory) = given {
         let home = EnrolmentDirectory::new(directory)?;
         if !is_home(&home) {
+            home.check_access()?;
             bail!(
                 "{} is not a suitable directory from `packmaster serve` or `join`, or this user cannot read it",
                 directory.display()
@@ -82,12 +83,20 @@ pub(crate) fn home(
     only(&homes(is_home), option)
 }
 
+/// Fails if this host has a service whose directory this user may not read, and which `homes` therefore leaves out.
+pub(crate) fn check_access_to_services() -> Result<()> {
+    Ok(units::installed().iter().try_for_each(|unit| unit.home.check_access())?)
+}
+
 pub(crate) fn only(found: &[EnrolmentDirectory], option: &str) -> Result<EnrolmentDirectory> {
     match found {
         [home] => Ok(home.clone()),
-        [] => bail!(
-            "found no directory from `packmaster serve` or `join` here: name one, as in {option}site.packmaster"
-        ),
+        [] => {
+            check_access_to_services()?;
+            bail!(
+                "found no directory from `packmaster serve` or `join` here: name one, as in {option}site.packmaster"
+            )
+        }
         several => bail!(
             "several directories match; name one of these:{}",
             String::from_iter(

@@ -265,7 +265,12 @@ impl Client {
                 Ok(reply) if reply.outcome() == Outcome::Elsewhere => {
                     ignorant.get_or_insert(reply);
                 }
-                Ok(reply) => return Ok(reply),
+                Ok(reply) => {
+                    if refusal_code(&reply) == admin::RefusalCode::RoleTooLow {
+                        note_if_local(&node);
+                    }
+                    return Ok(reply);
+                }
                 Err(RequestFailure::After(why)) if changes => {
                     return Err(unknown(&format!("{node}: {why}")));
                 }
@@ -281,6 +286,7 @@ impl Client {
             return Ok(reply);
         }
         if let Some((node, why)) = greeted.turned_away {
+            note_if_local(&node);
             return Err(Failure::Refused(format!("{node}: {why}")));
         }
         let told = troubles.join("; ");
@@ -367,6 +373,13 @@ pub(crate) fn understood(status: &serde_json::Value) -> Result<Status, Failure> 
 
 fn not_understood(error: serde_json::Error) -> Failure {
     Failure::Refused(format!("cannot read the answer ({error}): use the ctl of the node's version"))
+}
+
+/// A node on this host has refused this user. On its Unix socket, root has every role.
+fn note_if_local(node: &str) {
+    if node.starts_with(['/', '@']) {
+        packmaster_server::sudo::note_needs_root();
+    }
 }
 
 /// The time until `deadline`. Never zero, which would mean "no timeout" for sockets.

@@ -10,11 +10,12 @@ use anyhow::{Context, Result, ensure};
 use packmaster_core::admin::authority::CONFIGURATION;
 use packmaster_core::admin::shell::quoted;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
+use packmaster_server::sudo;
 use packmaster_server::system::{Account, user_name};
 use rustix::process::geteuid;
 
 pub(crate) const SYSTEM_UNITS: &str = "/etc/systemd/system";
-/// The name of the file that adapts a unit of the Debian package. It sorts before that of `systemctl edit`.
+/// The name of the file that adapts a unit of the packages. It sorts before that of `systemctl edit`.
 pub(crate) const DROP_IN: &str = "10-packmaster.conf";
 /// Since 0.3.0, each unit has this setting, whose value is the path of the node's or proxy's configuration.
 pub(crate) const CONDITION: &str = "ConditionPathExists=";
@@ -98,7 +99,8 @@ impl SystemdUnit {
 
     pub fn removal_command(&self) -> String {
         let needs_root = self.user.is_none() && !geteuid().is_root();
-        let program = if needs_root { "sudo \"$(command -v packmaster)\"" } else { "packmaster" };
+        let program =
+            if needs_root { format!("sudo {}", sudo::program()) } else { "packmaster".to_owned() };
         format!("{program} service --remove {}", quoted(&self.home.path().to_string_lossy()))
     }
 

@@ -6,10 +6,10 @@ use packmaster_core::admin::config::{ConfigListing, readable};
 use packmaster_core::control::{ARCHIVE_RECIPIENT, ARCHIVE_URL, check_setting};
 use packmaster_proto::admin;
 use packmaster_proto::admin::admin_request::Verb as Ask;
-
+use packmaster_server::archive::local_path;
 use packmaster_server::errln;
 
-use super::{CtlOutput, done};
+use super::{CtlOutput, archive_directory, done};
 use crate::client::{Client, Failure, refused};
 use crate::tools::archive::ArchiveEncryptionKeys;
 
@@ -47,12 +47,26 @@ pub(super) fn run(client: &Client, verb: &Verb) -> Result<CtlOutput, Failure> {
                 let keys = check_setting(name, value).map_err(refused)?.unwrap_or_default();
                 ArchiveEncryptionKeys::for_recipients(&keys).map_err(refused)?;
             }
-            if name == ARCHIVE_URL && is_faulty_archive(client, value) {
-                return begin_archive_again(client, value);
-            }
-            set(client, name, value)
+            if name == ARCHIVE_URL { set_archive(client, value) } else { set(client, name, value) }
         }
     }
+}
+
+fn set_archive(client: &Client, given: &str) -> Result<CtlOutput, Failure> {
+    let url = check_setting(ARCHIVE_URL, given).ok().flatten().unwrap_or_default();
+    let directory = local_path(&url).filter(|path| path.is_absolute());
+    if let Some(directory) = &directory {
+        archive_directory::create_for_node(client, directory);
+    }
+    let answer = if is_faulty_archive(client, &url) {
+        begin_archive_again(client, given)?
+    } else {
+        set(client, ARCHIVE_URL, given)?
+    };
+    if directory.is_some() {
+        archive_directory::report(client, &url);
+    }
+    Ok(answer)
 }
 
 fn set(client: &Client, name: &str, value: &str) -> Result<CtlOutput, Failure> {
@@ -62,8 +76,7 @@ fn set(client: &Client, name: &str, value: &str) -> Result<CtlOutput, Failure> {
 
 fn is_faulty_archive(client: &Client, url: &str) -> bool {
     let archive = client.status().ok().and_then(|status| status.backups.archive);
-    let url = check_setting(ARCHIVE_URL, url).ok().flatten();
-    archive.is_some_and(|archive| archive.fault.is_some() && Some(archive.url) == url)
+    archive.is_some_and(|archive| archive.fault.is_some() && archive.url == url)
 }
 
 /// Turns the archive off and on again. The nodes forget what they know of an archive when the setting changes.

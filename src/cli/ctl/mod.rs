@@ -5,6 +5,7 @@
 //! messages to standard error. A command that changes something is never sent twice. If its answer does not arrive, ctl
 //! reports that the outcome is unknown.
 
+mod archive_directory;
 mod authority;
 mod backup;
 mod config;

@@ -35,6 +35,13 @@ fn exit(command: &str, result: Result<()>) -> ExitCode {
     )
 }
 
+/// Like `exit`, for a command that changes system services.
+fn exit_preferring_root(command: &str, result: Result<()>) -> ExitCode {
+    let code = exit(command, result);
+    packmaster_server::sudo::prefer_root();
+    code
+}
+
 /// The path, quoted for the shell.
 fn word(path: &Path) -> String {
     quoted(&path.to_string_lossy())

@@ -7,6 +7,7 @@
 //! A kind of problem is a row in [`KINDS`], a function that finds it, and a row in `deploy/guides/trouble.md`.
 
 mod archive;
+pub(super) mod archive_directory;
 mod certificates;
 mod clocks;
 mod data;
@@ -49,7 +50,7 @@ pub const KINDS: &[ProblemKind] = &[
     kind("archive_failing", Warning, archive::failing),
     kind("archive_damaged", Warning, archive::damaged),
     kind("archive_behind", Warning, archive::behind),
-    kind("archive_not_shared", Warning, archive::not_shared),
+    kind("archive_not_shared", Warning, archive_directory::unusable),
     kind("archive_gap", Warning, archive::new_gap),
     kind("archive_unverified", Warning, archive::unverified),
     kind("backup_old", Warning, archive::backup_old),

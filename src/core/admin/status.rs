@@ -179,6 +179,7 @@ fn node(view: &ClusterView, member: &Member) -> NodeStatus {
         tip_time: rfc3339(beat.report().tip_wall_us),
         certificate: certificate::certificate(view, id),
         copy_address: view.copies.get(&id).cloned(),
+        can_use_archive: problems::archive_directory::can_use(view, beat.report()),
         data_dir: beat.report().process.as_ref().and_then(|process| non_empty(&process.data_dir)),
     }
 }

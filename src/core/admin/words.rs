@@ -37,7 +37,8 @@ pub enum NodeRole {
 }
 
 impl NodeRole {
-    pub(super) fn name(self) -> &'static str {
+    /// The value of `NodeStatus::role`.
+    pub fn name(self) -> &'static str {
         match self {
             NodeRole::Master => "master",
             NodeRole::Slave => "slave",

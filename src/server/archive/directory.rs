@@ -73,7 +73,10 @@ fn names_in(dir: &Path) -> Result<Vec<String>, SourceError> {
 fn failed(verb: &str, path: &Path) -> impl FnOnce(io::Error) -> SourceError {
     let what = format!("cannot {verb} {}", path.display());
     move |error| match error.kind() {
-        ErrorKind::PermissionDenied => SourceError::Refused(format!("{what}: {error}")),
+        ErrorKind::PermissionDenied => {
+            crate::sudo::note_needs_root();
+            SourceError::Refused(format!("{what}: {error}"))
+        }
         _ => SourceError::Lost(format!("{what}: {error}")),
     }
 }

@@ -23,6 +23,7 @@ use super::{EnrolmentError, Result, refuse};
 use crate::config::{Config, RawConfig, RawTls, Tls, file};
 use crate::security::issuing::{CertificateFields, TrustBundle, replace};
 use crate::security::{Identity, PemFilePaths, Role};
+use crate::sudo;
 use crate::system::{normalised, with_suffix};
 
 const TLS: &str = "tls";
@@ -126,12 +127,15 @@ impl EnrolmentDirectory {
             key,
         ];
         match paths.iter().find(|path| is_denied(path)) {
-            Some(path) => refuse(format!(
-                "cannot read {}: permission denied. Run this command as the owner of {}, or correct the owner and the \
-                 mode with chown and chmod",
-                path.display(),
-                self.0.display()
-            )),
+            Some(path) => {
+                sudo::note_needs_owner_of(&self.0);
+                refuse(format!(
+                    "cannot read {}: permission denied. Run this command as the owner of {}, or correct the owner and \
+                     the mode with chown and chmod",
+                    path.display(),
+                    self.0.display()
+                ))
+            }
             None => Ok(()),
         }
     }
@@ -258,6 +262,7 @@ pub(super) fn is_denied(path: &Path) -> bool {
 }
 
 pub(crate) fn failed(path: &Path, source: io::Error) -> EnrolmentError {
+    sudo::note_if_denied(&source);
     EnrolmentError::File { path: path.to_owned(), source }
 }
 

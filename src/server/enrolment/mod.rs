@@ -31,6 +31,9 @@ use crate::security::SecurityError;
 
 /// A unit of `packmaster service` sets this variable to the path of its environment file.
 pub const ENVIRONMENT_FILE: &str = "PACKMASTER_ENVIRONMENT_FILE";
+/// Such a unit lets a node write below these directories. An archive is usually a mount there, and is usually chosen
+/// after the services run.
+pub const SERVICE_MOUNTS: [&str; 2] = ["/mnt", "/media"];
 
 /// Why an invitation or a certificate cannot be obtained. The text says what to do.
 #[derive(Debug, thiserror::Error)]

@@ -77,7 +77,10 @@ fn read_report(stream: &UnixStream) -> Result<ProxyStatusReport, String> {
     let mut json = String::new();
     let mut lines = BufReader::new(stream.take(ANSWER_BYTES_MAX));
     match stream.set_read_timeout(Some(ANSWER_WITHIN)).and_then(|()| lines.read_line(&mut json)) {
-        Ok(0) => Err("a proxy of another user runs here: use sudo".into()),
+        Ok(0) => {
+            crate::sudo::note_needs_root();
+            Err("a proxy of another user runs here: use sudo".into())
+        }
         Ok(_) => serde_json::from_str(&json)
             .map_err(|error| format!("a proxy's answer is invalid: {error}")),
         Err(_) => Err(NO_ANSWER.to_owned()),

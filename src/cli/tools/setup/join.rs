@@ -19,8 +19,8 @@ use packmaster_server::{errln, outln, proxy};
 use super::addresses::AddressOptions;
 use super::empty::LOST_DISK;
 use super::{
-    check_addresses, claim_to_start, exit, imported, missing_directories, refuse_if_left,
-    refuse_if_removed, remove_unused, service, word, write_node,
+    check_addresses, claim_to_start, exit, exit_preferring_root, imported, missing_directories,
+    refuse_if_left, refuse_if_removed, remove_unused, service, word, write_node,
 };
 use crate::client::here;
 use crate::client::units::{self, SystemdUnit};
@@ -82,6 +82,7 @@ impl Args {
 }
 
 pub fn run(args: &Args) -> ExitCode {
+    let exit = if args.service { exit_preferring_root } else { exit };
     exit("join", join(args))
 }
 

@@ -27,7 +27,7 @@ use packmaster_server::system::with_suffix;
 use packmaster_server::{errln, outln};
 
 use super::leftovers::Leftovers;
-use super::{claim, exit, refuse_if_left, word};
+use super::{claim, exit_preferring_root, refuse_if_left, word};
 use crate::client::here::{self, RunningNode};
 use crate::client::process;
 use crate::client::units::{self, SystemdUnit};
@@ -57,7 +57,7 @@ pub struct Args {
 }
 
 pub fn run(args: &Args) -> ExitCode {
-    exit("leave", leave(args))
+    exit_preferring_root("leave", leave(args))
 }
 
 fn leave(args: &Args) -> Result<()> {
@@ -103,8 +103,9 @@ fn leave(args: &Args) -> Result<()> {
         raw.node
     );
     let described = write(&home.path().join(CURRENT), &file)?;
-    // The stock server will run as the node's user.
-    let owner = home.path().metadata()?;
+    // The stock server will run as the user who ran it before, or else as the node's user.
+    let imported = home.note()?.original.and_then(|original| original.path.metadata().ok());
+    let owner = imported.map_or_else(|| home.path().metadata(), Ok)?;
     if rustix::process::geteuid().is_root() {
         std::os::unix::fs::chown(&file, Some(owner.uid()), Some(owner.gid()))?;
     }

@@ -25,8 +25,9 @@ use packmaster_server::system::normalised;
 use super::addresses::AddressOptions;
 use super::restore::ServeRestoreArgs;
 use super::{
-    check_addresses, check_service, claim_to_start, empty, exit, has_database, imported,
-    missing_directories, refuse_if_removed, remove_unused, service, word, write_node,
+    check_addresses, check_service, claim_to_start, empty, exit, exit_preferring_root,
+    has_database, imported, missing_directories, refuse_if_removed, remove_unused, service, word,
+    write_node,
 };
 use crate::client::{here, process};
 use crate::tools::place;
@@ -92,6 +93,7 @@ pub fn run(mut args: Args) -> ExitCode {
     if let (true, None, Some(file)) = (args.service, &args.single.data, &args.single.file) {
         args.single.data = packaged_directory(file);
     }
+    let exit = if args.service || args.stop { exit_preferring_root } else { exit };
     exit(
         "serve",
         match args.single.file.as_deref() {
@@ -102,7 +104,7 @@ pub fn run(mut args: Args) -> ExitCode {
     )
 }
 
-/// The data directory of the Debian package, unless this file has its own directory already or another node uses it.
+/// The data directory of the packages, unless this file has its own directory already or another node uses it.
 fn packaged_directory(file: &Path) -> Option<PathBuf> {
     let is_of_file = |home: &EnrolmentDirectory| {
         let original = home.note().ok().and_then(|note| note.original);
@@ -208,6 +210,11 @@ fn check_new_database(
     home: &EnrolmentDirectory,
 ) -> Result<()> {
     let config = given.clone().check()?;
+    if std::fs::File::open(file)
+        .is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied)
+    {
+        packmaster_server::sudo::note_needs_owner_of(file);
+    }
     check_import(&config)?;
     imported::check_earlier(file, Some(home), args.names_directory)?;
     config.import.iter().try_for_each(|file| check_kind(file))?;
@@ -393,11 +400,18 @@ fn stop(single: &SingleNodeArgs) -> Result<()> {
         Some(home) if process::stop(&home)? => {
             outln!("{} has stopped. Its directory is {}", home.title(), home.path().display())
         }
-        Some(_) => bail!("no such node runs on this host, or it belongs to another user"),
-        None => bail!(
-            "no node of this user answers at that address: name the node's directory with --data, or its file with \
-             --file"
-        ),
+        Some(home) => {
+            home.check_access()?;
+            here::check_access_to_services()?;
+            bail!("no such node runs on this host, or it belongs to another user")
+        }
+        None => {
+            here::check_access_to_services()?;
+            bail!(
+                "no node of this user answers at that address: name the node's directory with --data, or its file \
+                 with --file"
+            )
+        }
     }
     Ok(())
 }

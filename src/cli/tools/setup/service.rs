@@ -1,11 +1,13 @@
 //! `packmaster service`, and `--service` of `serve` and `join`: installs, starts and removes a systemd unit.
 //!
-//! `place` chooses the unit and its user, `text` writes it, `environment` keeps its variables, and `wait` follows its
-//! start.
+//! `host` checks systemd, `place` chooses the unit and `user` its user, `text` writes it, `environment` keeps its
+//! variables, and `wait` follows its start.
 
 mod environment;
+mod host;
 mod place;
 mod text;
+mod user;
 mod wait;
 
 use std::path::{Path, PathBuf};
@@ -16,14 +18,15 @@ use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::node::datadir::creation_mark;
 use packmaster_server::security::Role;
 use packmaster_server::system::user_name;
-use packmaster_server::{errln, outln};
+use packmaster_server::{errln, outln, sudo};
 use rustix::process::{Pid, geteuid};
 use sha1::{Digest, Sha1};
 
+pub(super) use self::host::check_systemd;
 pub(super) use self::place::packaged_directory;
 use self::text::SystemdUnitSpec;
-use super::{exit, word};
-use crate::client::units::{self, SystemdUnit, own_user_units};
+use super::{exit_preferring_root, word};
+use crate::client::units::{self, SystemdUnit};
 use crate::client::{here, process};
 
 /// The file in the directory `tls` that has the hash of everything with which the service was last started.
@@ -35,7 +38,7 @@ As root it installs a system unit, which runs as the owner of the directory; oth
 the node or proxy still runs in a terminal, the service takes over when you press Ctrl-C there. Repeat the command \
 after you have changed the program, the configuration, the archive's directory or the environment file: it then \
 restarts the service.
-Examples: sudo \"$(command -v packmaster)\" service site.packmaster
+Examples: packmaster service site.packmaster
           packmaster service --remove site.packmaster")]
 pub struct Args {
     /// The directory that `serve` or `join` created [default: the one that is in the current directory, runs on this
@@ -48,27 +51,17 @@ pub struct Args {
     /// Stop the service, and delete its unit and its environment file. The directory stays, and a node stays a member
     #[arg(long, conflicts_with = "print")]
     remove: bool,
+    /// Run the node as the user packmaster, whose id is the same on all hosts, so that the nodes can share the
+    /// directory of an archive
+    #[arg(long, conflicts_with_all = ["print", "remove"])]
+    common_user: bool,
 }
 
 pub fn run(args: &Args) -> ExitCode {
-    exit("service", if args.remove { remove(args.data.as_deref()) } else { install(args) })
-}
-
-/// Checks that this user can install a systemd service. Call this before anything is created.
-pub(super) fn check_systemd() -> Result<()> {
-    ensure!(
-        Path::new("/run/systemd/system").exists(),
-        "systemd does not run here. Let your supervisor run `packmaster serve` or `join` without --service"
-    );
-    let mut probe = Command::new("systemctl");
-    probe.args(["--user", "show-environment"]).stdout(Stdio::null()).stderr(Stdio::null());
-    ensure!(
-        geteuid().is_root()
-            || (own_user_units().is_some() && probe.status().is_ok_and(|status| status.success())),
-        "this user has no systemd instance here, which is usual after `su`. Log in as this user, or install a system \
-         service: repeat the command with `sudo \"$(command -v packmaster)\"` in place of `packmaster`"
-    );
-    Ok(())
+    exit_preferring_root(
+        "service",
+        if args.remove { remove(args.data.as_deref()) } else { install(args) },
+    )
 }
 
 fn install(args: &Args) -> Result<()> {
@@ -80,23 +73,31 @@ fn install(args: &Args) -> Result<()> {
     if args.print {
         outln!(
             "{}",
-            SystemdUnitSpec::new(place::unit(&home)?, place::present_user(&home)?)?
+            SystemdUnitSpec::new(place::unit(&home)?, user::present_user(&home)?)?
                 .text()?
                 .trim_end()
         );
         return Ok(());
     }
     super::refuse_if_removed(&home)?;
+    if args.common_user {
+        check_system_service(&home)?;
+    }
+    SystemdUnit::of(&home).iter().try_for_each(check_installer)?;
     check_systemd()?;
     if home.is_node() {
-        SystemdUnit::of(&home).iter().try_for_each(check_installer)?;
         // The directory may have been moved.
         super::write_node(&home, home.read_node()?)?;
     }
-    let is_first = SystemdUnit::of(&home).is_none();
+    let installed = SystemdUnit::of(&home);
+    let is_first = installed.is_none();
+    let was_running =
+        installed.is_some_and(|unit| unit.state().is_ok_and(|state| state.is_running));
+    if args.common_user {
+        change_to_common_user(&home)?;
+    }
     let plan = write(&home, false)?;
     let (unit, title) = (&plan.unit, home.title());
-    let was_running = unit.state()?.is_running;
     if is_in_terminal(unit) {
         start_unit(&plan)?;
         outln!(
@@ -114,6 +115,46 @@ fn install(args: &Args) -> Result<()> {
         outln!("{title} runs as a service, and nothing has changed.");
     }
     outln!("  {}", unit.command("status"));
+    Ok(())
+}
+
+/// Refuses `--common-user` for anything but a node in a system unit.
+fn check_system_service(home: &EnrolmentDirectory) -> Result<()> {
+    ensure!(home.is_node(), "--common-user is for nodes: a proxy does not use the archive");
+    if let Some(unit) = SystemdUnit::of(home)
+        && let Some(user) = &unit.user
+    {
+        bail!(
+            "{} is a service in the systemd instance of {user}, which cannot change to another user. Run this as \
+             {user}:\n  {} service --remove {directory} && sudo {1} service --common-user {directory}",
+            home.title(),
+            sudo::program(),
+            directory = word(home.path())
+        );
+    }
+    if !geteuid().is_root() {
+        sudo::note_needs_root();
+        bail!("only root can give a service to another user");
+    }
+    Ok(())
+}
+
+/// Stops the node, and gives its directory to the user `packmaster`, unless that user has it already.
+fn change_to_common_user(home: &EnrolmentDirectory) -> Result<()> {
+    check_directory(home)?;
+    let former = user::present_user(home)?;
+    let common = user::common_user(&SystemdUnitSpec::new(place::unit(home)?, former)?)?;
+    if former.uid == common.uid {
+        return Ok(());
+    }
+    SystemdUnit::of(home).iter().try_for_each(stop_unit)?;
+    process::stop(home)?;
+    user::change_owner(&home.path().canonicalize()?, former.uid, common)
+        .with_context(|| format!("cannot change the owner of {}", home.path().display()))?;
+    outln!(
+        "{} now belongs to the user packmaster. Run packmaster commands with sudo.",
+        home.path().display()
+    );
     Ok(())
 }
 
@@ -196,13 +237,18 @@ pub(super) fn check_directory(home: &EnrolmentDirectory) -> Result<()> {
 }
 
 pub(super) fn check_installer(unit: &SystemdUnit) -> Result<()> {
-    ensure!(
-        !unit.is_foreign() && (unit.user.is_some() || geteuid().is_root()),
-        "{} was already installed by {1}: run this command as {1}",
-        unit.file.display(),
-        unit.user.as_deref().unwrap_or("root")
-    );
-    Ok(())
+    let installer = match &unit.user {
+        Some(user) if unit.is_foreign() => user,
+        None if !geteuid().is_root() => {
+            sudo::note_needs_root();
+            "root"
+        }
+        _ => return Ok(()),
+    };
+    bail!(
+        "{} was already installed by {installer}: run this command as {installer}",
+        unit.file.display()
+    )
 }
 
 /// Writes and enables the unit. With `chooses_user`, a directory of root may be given to another user.
@@ -210,14 +256,17 @@ fn write(home: &EnrolmentDirectory, chooses_user: bool) -> Result<SystemdUnitSpe
     check_directory(home)?;
     let unit = place::unit(home)?;
     check_installer(&unit)?;
-    let mut user = place::present_user(home)?;
+    if unit.is_packaged() {
+        user::create_packaged_users()?;
+    }
+    let mut user = user::present_user(home)?;
     if chooses_user {
-        user = place::new_user(&SystemdUnitSpec::new(unit.clone(), user)?)?;
+        user = user::new_user(&SystemdUnitSpec::new(unit.clone(), user)?)?;
     }
     mark_creation(home);
     environment::update(&environment::file(&unit))?;
     let plan = SystemdUnitSpec::new(unit, user)?;
-    place::hand_over(&home.path().canonicalize()?, user)
+    user::hand_over(&home.path().canonicalize()?, user)
         .with_context(|| format!("cannot change the owner of {}", home.path().display()))?;
     let unit = &plan.unit;
     for (file, text) in [(unit.file.clone(), plan.text()?)].into_iter().chain(plan.socket()?) {
@@ -266,7 +315,7 @@ fn start_unit(plan: &SystemdUnitSpec) -> Result<()> {
     unit.systemctl(&["start", "--no-block", &unit.name])?;
     let file = unit.home.tls().join(STARTED_WITH);
     environment::store(&file, &inputs(plan)?, 0o644)?;
-    Ok(place::hand_over(&file, plan.user)?)
+    Ok(user::hand_over(&file, plan.user)?)
 }
 
 /// Starts or restarts the unit, unless it runs with unchanged inputs. Returns whether it was started.
@@ -293,10 +342,12 @@ fn remove(given: Option<&Path>) -> Result<()> {
         Some(directory) => EnrolmentDirectory::new(directory)?,
         None => {
             let found = here::homes(|home| SystemdUnit::of(home).is_some());
-            ensure!(
-                !found.is_empty(),
-                "no service of `packmaster serve` or `join` is installed here, for this user"
-            );
+            if found.is_empty() {
+                here::check_access_to_services()?;
+                bail!(
+                    "no service of `packmaster serve` or `join` is installed here, for this user"
+                );
+            }
             here::only(&found, "")?
         }
     };

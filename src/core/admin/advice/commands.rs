@@ -128,7 +128,7 @@ impl NodeLocation {
     pub(super) fn if_container_is_gone(&self) -> &'static str {
         let container = self.process.as_ref().and_then(|process| process.container.as_ref());
         if container.is_some_and(|container| container.manager() != Manager::Kubernetes) {
-            ". If that container was removed, create a new one with the same volume, as `docker-compose up -d` does"
+            ". If that container was removed, create a new one with the same volume, as `docker compose up -d` does"
         } else {
             ""
         }

@@ -141,6 +141,10 @@ pub struct NodeStatus {
     /// administrator can move the member there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy_address: Option<String>,
+    /// For an archive in a directory: whether the node sees the archive's files, and may write there. Absent while
+    /// that is not known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub can_use_archive: Option<bool>,
 }
 
 /// The protocol versions and the data format that a node's binary supports.

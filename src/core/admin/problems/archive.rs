@@ -81,22 +81,6 @@ pub(super) fn behind(facts: &Facts<'_>) -> Vec<Finding> {
     })
 }
 
-pub(super) fn not_shared(facts: &Facts<'_>) -> Vec<Finding> {
-    of_archive(facts, |archive| {
-        let unseen = facts.view.fresh_beats().filter(|(_, beat)| beat.report().is_archive_unseen);
-        let names = Vec::from_iter(unseen.map(|(member, _)| member.name.as_str())).join(", ");
-        if names.is_empty() {
-            return None;
-        }
-        let text = format!("The archive's files are not visible to {names}.");
-        let advice = format!(
-            "ls {}  # on the hosts of {names}: check that the same directory is mounted on every host",
-            quoted(&archive.url)
-        );
-        Some(Finding::new(text, advice))
-    })
-}
-
 pub(super) fn new_gap(facts: &Facts<'_>) -> Vec<Finding> {
     of_archive(facts, |archive| {
         let text = format!("The archive has a new gap {}.", archive.gap.as_ref()?);
@@ -118,8 +102,8 @@ pub(super) fn unverified(facts: &Facts<'_>) -> Vec<Finding> {
             }
             _ => return None,
         };
-        let advice = "packmaster ctl config show  # check that scrub.every is on, and that scrub.rate is high enough \
-                      to read the whole archive";
+        let advice = "packmaster ctl config show  # check scrub.every and scrub.rate. If the archive is too large for \
+                      the daily budget of a verification, shorten archive.keep, or set scrub.every to 23h";
         Some(Finding::new(text, advice))
     })
 }

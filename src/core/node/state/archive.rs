@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest, ArchiveOrders, BackupNoted};
-use packmaster_proto::control::{ArchiveReport, NodeReport};
+use packmaster_proto::control::{ArchiveDirectory, ArchiveReport, NodeReport};
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +22,7 @@ pub struct ArchiveReportState {
     report: Option<(ArchiveReport, Now)>,
     backup_wall_us: u64,
     is_unseen: bool,
+    directory: Option<ArchiveDirectory>,
     is_pruning: bool,
 }
 
@@ -65,8 +66,10 @@ pub fn has_failed(cx: &Context) -> bool {
 pub fn put_report(report: &mut NodeReport, cx: &Context) {
     report.archive = own_report(cx).cloned();
     report.backup_wall_us = cx.archive.backup_wall_us;
-    report.is_archive_unseen =
-        cx.archive.is_unseen && cx.control.data_members().any(|member| member.id == cx.setup.id);
+    if cx.control.data_members().any(|member| member.id == cx.setup.id) {
+        report.is_archive_unseen = cx.archive.is_unseen;
+        report.archive_directory = cx.archive.directory;
+    }
 }
 
 /// Answers `ArchiveTurn` and `NoteBackup`. None for any other request.
@@ -86,6 +89,7 @@ pub fn answer(request: &AdminRequest, cx: &mut Context) -> Option<AdminReply> {
         _ => return None,
     };
     cx.archive.is_unseen = turn.is_unseen;
+    cx.archive.directory = turn.directory;
     cx.archive.is_pruning = turn.is_pruning;
     if let Some(stored) = turn.stored.clone() {
         // After a rescue, a position of the former cluster would hide all new reports.

@@ -121,11 +121,13 @@ fn take_turns(asker: &CoreClient, directory: &Path, log: &Logger) {
     while !asker.gateway.is_closed() {
         let present = term.as_ref().map(|term| term.health.report());
         let report = present.clone().filter(|_| present != reported);
+        let found = mount.last_result();
         let turn = ArchiveTurn {
             report,
             backup_wall_us,
             stored: stored.clone().map(Box::new),
-            is_unseen: mount.is_unseen(),
+            is_unseen: found.is_unseen,
+            directory: found.directory,
             is_pruning: term.as_ref().is_some_and(|term| term.pruning.is_running()),
         };
         let answer = asker.ask(Verb::ArchiveTurn(turn));
@@ -152,7 +154,7 @@ fn take_turns(asker: &CoreClient, directory: &Path, log: &Logger) {
             term.has_new_generation.store(true, Ordering::Relaxed);
         }
         believed_time.update(time, Instant::now());
-        mount.begin_if_due(&orders.url, known.as_ref());
+        mount.begin_if_due(&orders, known.as_ref());
         if let Some(Err(error)) = known.as_ref().map(|known| on_disk.update(known)) {
             warn!(log, "cannot store the state of the archive: after a restart of all nodes, its loss may not be \
                 noticed";

@@ -1,38 +1,39 @@
-//! Chooses the unit of a node or a proxy, and the user as whom it runs.
+//! Chooses the unit of a node or a proxy.
 
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{MetadataExt, lchown};
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
 use packmaster_server::enrolment::home::EnrolmentDirectory;
-use packmaster_server::errln;
 use packmaster_server::security::Role;
-use packmaster_server::system::{Account, user_name};
+use packmaster_server::system::user_name;
 use rustix::process::geteuid;
 use sha1::{Digest, Sha1};
 
-use super::text::SystemdUnitSpec;
 use crate::client::units::{self, DROP_IN, SYSTEM_UNITS, SystemdUnit};
 
-/// The user and group as which a service runs.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct ServiceUser {
-    pub uid: u32,
-    pub gid: u32,
-}
+/// Where the Debian package, the RPM and the tarball have the program, and where they have their units.
+const PACKAGED_PLACES: [(&str, &str); 3] = [
+    ("/usr/bin/packmaster", "/usr/lib/systemd/system"),
+    ("/usr/bin/packmaster", "/lib/systemd/system"),
+    ("/usr/local/bin/packmaster", "/usr/local/lib/systemd/system"),
+];
 
-/// In the Debian package, this is the name of the unit, of its user, and of its directory in /var/lib.
+/// In the packages, this is the name of the unit, of its user, and of its directory in /var/lib.
 pub(super) fn packaged_name(role: Role) -> &'static str {
     if role == Role::Proxy { "packmaster-proxy" } else { "packmaster" }
 }
 
 pub(super) fn has_packaged(unit: &str) -> bool {
-    ["/usr/lib/systemd/system", "/lib/systemd/system"]
+    PACKAGED_PLACES.iter().any(|(_, units)| Path::new(units).join(unit).exists())
+}
+
+/// Whether this program was installed together with that unit.
+fn is_packaged_with(unit: &str) -> bool {
+    let own = std::env::current_exe().unwrap_or_default();
+    PACKAGED_PLACES
         .iter()
-        .any(|units| Path::new(units).join(unit).exists())
+        .any(|(program, units)| own == Path::new(program) && Path::new(units).join(unit).exists())
 }
 
 /// The drop-in for the packaged unit, if this is the packaged program and that unit was not configured by hand.
@@ -43,10 +44,7 @@ fn packaged_drop_in(role: Role) -> Option<(String, PathBuf)> {
     } else {
         "/etc/packmaster/packmaster.toml"
     };
-    let is_usable = geteuid().is_root()
-        && std::env::current_exe().is_ok_and(|program| program == Path::new("/usr/bin/packmaster"))
-        && has_packaged(&name)
-        && !Path::new(by_hand).exists();
+    let is_usable = geteuid().is_root() && is_packaged_with(&name) && !Path::new(by_hand).exists();
     is_usable.then(|| (name.clone(), Path::new(SYSTEM_UNITS).join(name + ".d").join(DROP_IN)))
 }
 
@@ -90,76 +88,4 @@ pub(super) fn unit(home: &EnrolmentDirectory) -> Result<SystemdUnit> {
         name = format!("{usual}-{:02x}{:02x}{:02x}.service", hash[0], hash[1], hash[2]);
     }
     Ok(SystemdUnit { file: directory.join(&name), name, user, home: home.clone() })
-}
-
-fn owner_of(path: &Path) -> std::io::Result<ServiceUser> {
-    path.metadata().map(|file| ServiceUser { uid: file.uid(), gid: file.gid() })
-}
-
-pub(super) fn present_user(home: &EnrolmentDirectory) -> Result<ServiceUser> {
-    Ok(owner_of(home.path())?)
-}
-
-/// Chooses the user for a directory that root owns: the package's user, or else the owner of the imported file, who ran
-/// the stock server, or else the caller of sudo. Keeps root if none of them can use the program, sockets and log.
-pub(super) fn new_user(plan: &SystemdUnitSpec) -> Result<ServiceUser> {
-    let (unit, home, present) = (&plan.unit, &plan.unit.home, plan.user);
-    if present.uid != 0 || !geteuid().is_root() {
-        return Ok(present);
-    }
-    let packaged =
-        Account::named(packaged_name(home.identity()?.role)).filter(|_| unit.is_packaged());
-    let of_file = home
-        .note()?
-        .original
-        .and_then(|original| Account::with_uid(owner_of(&original.path).ok()?.uid));
-    let of_sudo =
-        std::env::var("SUDO_UID").ok().and_then(|uid| Account::with_uid(uid.parse().ok()?));
-    // A missing directory in /run is made for the user.
-    const TRIAL: &str =
-        r#""$0" --version && for place; do [ ! -e "$place" ] || [ -w "$place" ] || exit 1; done"#;
-    let can_run = |account: &&Account| {
-        let mut trial = Command::new("/bin/sh");
-        trial
-            .args(["-c", TRIAL])
-            .arg(&plan.program)
-            .args(&plan.outputs)
-            .uid(account.uid)
-            .gid(account.gid);
-        trial
-            .current_dir(home.path().parent().unwrap_or(home.path()))
-            .stdout(Stdio::null())
-            .stderr(Stdio::null());
-        trial.status().is_ok_and(|status| status.success())
-    };
-    let accounts = Vec::from_iter(
-        [packaged, of_file, of_sudo].into_iter().flatten().filter(|account| account.uid != 0),
-    );
-    let chosen = accounts.iter().find(can_run);
-    if let (None, Some(account)) = (chosen, accounts.first()) {
-        errln!(
-            "warning: the service runs as root, because {} cannot reach the program or {}, or cannot write its \
-             sockets or its log",
-            account.name,
-            home.path().display()
-        );
-    }
-    Ok(chosen.map_or(present, |account| ServiceUser { uid: account.uid, gid: account.gid }))
-}
-
-/// Gives the service's user what root has written below `path`. Links are not followed.
-pub(super) fn hand_over(path: &Path, user: ServiceUser) -> std::io::Result<()> {
-    let mut waiting =
-        Vec::from_iter(Some(path.to_owned()).filter(|_| user.uid != 0 && geteuid().is_root()));
-    while let Some(path) = waiting.pop() {
-        // A running node may have removed the file.
-        let Ok(file) = path.symlink_metadata() else { continue };
-        if file.uid() == 0 && (file.is_dir() || file.nlink() == 1) {
-            lchown(&path, Some(user.uid), Some(user.gid))?;
-        }
-        if file.is_dir() {
-            waiting.extend(std::fs::read_dir(&path)?.flatten().map(|entry| entry.path()));
-        }
-    }
-    Ok(())
 }

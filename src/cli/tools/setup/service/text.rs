@@ -11,16 +11,17 @@ use packmaster_core::datadir::rescue::known_state;
 use packmaster_proto::admin::ConfigShow;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_server::config::{
-    DurusAddress, HookAction, Listener, RawProxy, UnixSocketPermissions, host_and_port,
+    DurusAddress, Listener, RawProxy, UnixSocketPermissions, host_and_port,
 };
 use packmaster_server::disk::posix::PosixDisk;
-use packmaster_server::enrolment::ENVIRONMENT_FILE;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
+use packmaster_server::enrolment::{ENVIRONMENT_FILE, SERVICE_MOUNTS};
 use packmaster_server::security::Role;
 use packmaster_server::system::user_name;
 
 use super::environment;
-use super::place::{ServiceUser, packaged_name, usual_name};
+use super::place::{packaged_name, usual_name};
+use super::user::ServiceUser;
 use crate::client::here;
 use crate::client::units::{CONDITION, DROP_IN, SYSTEM_UNITS, SystemdUnit};
 
@@ -62,8 +63,6 @@ ProtectKernelModules=yes
 ProtectKernelTunables=yes
 ProtectProc=invisible
 ";
-/// An archive's directory is usually a mount below one of these, and is usually chosen after the services run.
-const MOUNTS: [&str; 2] = ["/mnt", "/media"];
 
 /// The values from which the text of a systemd unit is generated.
 pub(super) struct SystemdUnitSpec {
@@ -103,6 +102,12 @@ impl SystemdUnitSpec {
             program,
         };
         plan.readable.insert(plan.program.clone());
+        let configuration = std::fs::read_to_string(home.configuration())?;
+        add_named_paths(
+            &toml::Value::Table(configuration.parse().unwrap_or_default()),
+            home.path(),
+            &mut plan.readable,
+        );
         if plan.role == Role::Proxy {
             plan.add_proxy(&home)?
         } else {
@@ -128,15 +133,11 @@ impl SystemdUnitSpec {
         self.ports.extend([config.listen.peer.clone(), config.listen.http.clone()]);
         self.add_parent_of(config.log.file.as_deref());
         self.add_parent_of(config.ctl.path.as_deref());
-        for hook in &config.hooks {
-            if let HookAction::Run { program, arguments } = &hook.action {
-                self.readable.extend([program].into_iter().chain(arguments).map(PathBuf::from));
-            }
-        }
         let original = home.note()?.original.map(|original| original.path);
         self.watches_file = original.is_some();
         self.readable.extend(original);
-        self.writable.extend(MOUNTS.map(PathBuf::from).into_iter().chain(archive_directory(home)));
+        self.writable
+            .extend(SERVICE_MOUNTS.map(PathBuf::from).into_iter().chain(archive_directory(home)));
         let peer = config.me().peer.clone();
         (config.members, config.join, config.import) = (Vec::new(), None, None);
         self.settings = format!("{config:?} {peer} {:?}", home.note()?.pack_bytes);
@@ -286,6 +287,22 @@ impl SystemdUnitSpec {
     }
 }
 
+/// Adds each text in a configuration that may be a path, such as that of a certificate, or of a hook's program.
+fn add_named_paths(value: &toml::Value, directory: &Path, paths: &mut BTreeSet<PathBuf>) {
+    match value {
+        toml::Value::String(text) => {
+            paths.insert(directory.join(text));
+        }
+        toml::Value::Array(values) => {
+            values.iter().for_each(|value| add_named_paths(value, directory, paths))
+        }
+        toml::Value::Table(table) => {
+            table.values().for_each(|value| add_named_paths(value, directory, paths))
+        }
+        _ => {}
+    }
+}
+
 /// The socket unit that a packaged proxy needs.
 pub(super) fn socket_unit(unit: &SystemdUnit) -> Option<String> {
     let name = packaged_name(Role::Proxy);
@@ -310,7 +327,7 @@ fn archive_directory(home: &EnrolmentDirectory) -> Option<PathBuf> {
     };
     let path =
         Some(Path::new(url.trim_start_matches("file://"))).filter(|path| path.is_absolute())?;
-    let is_open = MOUNTS.iter().any(|top| path.starts_with(top));
+    let is_open = SERVICE_MOUNTS.iter().any(|top| path.starts_with(top));
     let existing =
         path.ancestors().find(|directory| directory.exists() && directory.parent().is_some());
     (!is_open).then(|| existing.unwrap_or(path).to_owned())

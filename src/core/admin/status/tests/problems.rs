@@ -2,7 +2,8 @@
 
 use packmaster_proto::control::proxy_trouble::Cause;
 use packmaster_proto::control::{
-    ArchiveReport, Decision, EnrolmentReport, FilesReport, ProxyTrouble, TailLost,
+    ArchiveDirectory, ArchiveReport, Decision, DirectoryAccess, EnrolmentReport, FilesReport,
+    ProxyTrouble, TailLost,
 };
 
 use super::*;
@@ -237,5 +238,63 @@ fn hooks_learn_of_a_problem_that_lasts_and_of_its_end() {
             found.extend(event.problem.map(|problem| format!("{} {}", problem.code, event.state)));
         }
         assert_eq!(found.join(", "), wanted, "at {second} s");
+    }
+}
+
+#[test]
+fn the_advice_about_an_archive_directory_depends_on_what_all_nodes_find() {
+    use DirectoryAccess::{
+        Creatable, Denied, InUse, NoParent, NotCreatable, NotWritable, OutsideSandbox, Writable,
+    };
+
+    let (yes, no) = (Some(true), Some(false));
+    for (found, uids, can_use, advice) in [
+        ([InUse, Writable, Creatable], [7, 8, 9], [yes, None, None], ""),
+        ([NotCreatable; 3], [7, 7, 7], [no; 3], "sudo install -d -m 700 -o 7 /share/shop  # "),
+        ([NotCreatable; 3], [7, 8, 7], [no; 3], "packmaster service --common-user  # "),
+        ([InUse, Denied, InUse], [7, 8, 7], [yes, no, yes], "packmaster service --common-user  # "),
+        ([Denied; 3], [7, 7, 7], [no; 3], "namei -l /share/shop  # "),
+        (
+            [NotWritable; 3],
+            [7, 7, 7],
+            [no; 3],
+            "packmaster ctl config set archive.url /share/shop/",
+        ),
+        (
+            [Writable, NotCreatable, InUse],
+            [7, 7, 7],
+            [None, no, yes],
+            "ls -ld /share  # on the hosts of n2:",
+        ),
+        (
+            [NotCreatable, NotCreatable, NoParent],
+            [7, 7, 7],
+            [no; 3],
+            "ls -ld /share  # on the hosts of n3:",
+        ),
+        (
+            [Denied, OutsideSandbox, Denied],
+            [7, 7, 7],
+            [no; 3],
+            "packmaster service  # on the hosts of n2,",
+        ),
+    ] {
+        let mut view = cluster(3);
+        archive(&mut view);
+        for (id, (access, uid)) in (1..).zip(found.into_iter().zip(uids)) {
+            let check =
+                ArchiveDirectory { url_changed: 9, access: access.into(), uid, is_service: true };
+            report(&mut view, id).archive_directory = Some(check);
+        }
+        let shown = status(&view);
+        assert_eq!(Vec::from_iter(shown.nodes.iter().map(|node| node.can_use_archive)), can_use);
+        let printed =
+            String::from_iter(shown.problems.iter().map(|problem| problem.advice.as_str()));
+        assert!(printed.starts_with(advice), "{found:?}: {printed}");
+        assert_eq!(printed.is_empty(), advice.is_empty(), "{found:?}: {printed}");
+
+        // What a node has found at a former path says nothing about the present one.
+        view.state.settings_changed.insert(ARCHIVE_URL.into(), 10);
+        assert!(!codes(&view).contains(&"archive_not_shared".to_owned()));
     }
 }

@@ -1,50 +1,115 @@
-//! Checks that this host sees an archive in a directory, also while another node writes it.
+//! Checks that this node can use an archive in a directory, also while another node writes it.
 //!
-//! An archiver that never had the mount writes to its own disk, and cannot notice that. The other nodes can.
+//! An archiver that never had the mount writes to its own disk, and cannot notice that. The other nodes can. And a node
+//! that may not write there should say so before it has to take over.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::path::Path;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use packmaster_proto::control::ArchiveReport;
+use packmaster_proto::admin::ArchiveOrders;
+use packmaster_proto::control::{ArchiveDirectory, ArchiveReport, DirectoryAccess};
+use rustix::fs::{Access, access};
+use rustix::io::Errno;
 
+use super::service_hint;
 use crate::archive::local_path;
+use crate::disk::private::parent;
+use crate::system::lock;
 
+/// How often a directory that is in use is checked. `ctl config set` waits for the checks of a new one.
 const CHECK_EVERY: Duration = Duration::from_secs(5);
+const CHECK_UNUSED_EVERY: Duration = Duration::from_millis(400);
 
-/// Checks regularly that this host sees the archive's directory.
+/// The result of one check.
+#[derive(Clone, Copy, Default)]
+pub(super) struct MountState {
+    /// The archiver has written something, and this host does not see it.
+    pub is_unseen: bool,
+    pub directory: Option<ArchiveDirectory>,
+}
+
+/// Checks the archive's directory regularly.
 #[derive(Default)]
 pub(super) struct MountCheck {
-    /// The result of the last check. A running check holds a clone, on its own thread since a network file system may
-    /// hang.
-    is_unseen: Arc<AtomicBool>,
+    /// A running check holds a clone, on its own thread since a network file system may hang.
+    state: Arc<Mutex<MountState>>,
     began: Option<Instant>,
+    /// Identifies the value of `archive.url` that is checked.
+    url_changed: u64,
 }
 
 impl MountCheck {
-    /// The result of the last check.
-    pub fn is_unseen(&self) -> bool {
-        self.is_unseen.load(Ordering::Relaxed)
+    pub fn last_result(&self) -> MountState {
+        *lock(&self.state)
     }
 
-    /// Starts a check if one is due. `known` is the newest report about the archive at `url`.
-    pub fn begin_if_due(&mut self, url: &str, known: Option<&ArchiveReport>) {
-        let known = known.filter(|known| !known.folder.is_empty());
-        let Some((path, known)) = local_path(url).zip(known) else {
-            *self = MountCheck::default();
-            return;
+    /// Starts a check if one is due. `known` is the newest report about the archive.
+    pub fn begin_if_due(&mut self, orders: &ArchiveOrders, known: Option<&ArchiveReport>) {
+        let url_changed = orders.url_changed;
+        if self.url_changed != url_changed {
+            *self = MountCheck { url_changed, ..MountCheck::default() };
+        }
+        let Some(path) = local_path(&orders.url).filter(|path| path.is_absolute()) else { return };
+        let last_access = self.last_result().directory.map(|directory| directory.access());
+        let every = if last_access == Some(DirectoryAccess::InUse) {
+            CHECK_EVERY
+        } else {
+            CHECK_UNUSED_EVERY
         };
-        let is_running = Arc::strong_count(&self.is_unseen) > 1;
-        if is_running || self.began.is_some_and(|at| at.elapsed() < CHECK_EVERY) {
+        let is_running = Arc::strong_count(&self.state) > 1;
+        if is_running || self.began.is_some_and(|at| at.elapsed() < every) {
             return;
         }
         self.began = Some(Instant::now());
         // A host may see the newest folder late, and the oldest one may just have been removed.
-        let folders = [known.folder.clone(), known.oldest_folder.clone()];
-        let is_unseen = self.is_unseen.clone();
+        let mut folders = known
+            .map_or(Vec::new(), |known| vec![known.folder.clone(), known.oldest_folder.clone()]);
+        folders.retain(|folder| !folder.is_empty());
+        let (state, url) = (self.state.clone(), orders.url.clone());
         let _ = super::spawn("archive mount", move || {
-            let is_seen = |folder: &String| !folder.is_empty() && path.join(folder).is_dir();
-            is_unseen.store(!folders.iter().any(is_seen), Ordering::Relaxed);
+            let seen =
+                folders.iter().map(|folder| path.join(folder)).find(|folder| folder.is_dir());
+            let access = if service_hint::is_outside_sandbox(&url) {
+                DirectoryAccess::OutsideSandbox
+            } else {
+                access_to(&path, seen.as_deref())
+            };
+            let directory = ArchiveDirectory {
+                url_changed,
+                access: access.into(),
+                uid: rustix::process::geteuid().as_raw(),
+                is_service: service_hint::is_service(),
+            };
+            *lock(&state) = MountState {
+                is_unseen: !folders.is_empty() && seen.is_none(),
+                directory: Some(directory),
+            };
         });
+    }
+}
+
+/// `folder` is a folder of the archive that was found in `directory`.
+fn access_to(directory: &Path, folder: Option<&Path>) -> DirectoryAccess {
+    let needed = Access::WRITE_OK | Access::EXEC_OK;
+    let is_denied = |path: &Path, needed| access(path, needed) == Err(Errno::ACCESS);
+    match access(directory, needed | Access::READ_OK) {
+        Ok(()) => match folder {
+            Some(folder) if is_denied(folder, needed) => DirectoryAccess::NotWritable,
+            Some(_) => DirectoryAccess::InUse,
+            None => DirectoryAccess::Writable,
+        },
+        Err(Errno::ROFS) => DirectoryAccess::ReadOnly,
+        Err(Errno::ACCESS) if directory.is_file() => DirectoryAccess::AccessUnknown,
+        Err(Errno::ACCESS) if is_denied(directory, Access::EXEC_OK) => DirectoryAccess::Denied,
+        Err(Errno::ACCESS) => DirectoryAccess::NotWritable,
+        Err(Errno::NOENT) => match access(parent(directory), needed) {
+            Ok(()) => DirectoryAccess::Creatable,
+            Err(Errno::ROFS) => DirectoryAccess::ReadOnly,
+            Err(Errno::ACCESS) => DirectoryAccess::NotCreatable,
+            Err(_) => DirectoryAccess::NoParent,
+        },
+        // The archiver reports any other error.
+        Err(_) => DirectoryAccess::AccessUnknown,
     }
 }

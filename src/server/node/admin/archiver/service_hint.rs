@@ -5,7 +5,7 @@ use std::path::Path;
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
 
-use crate::enrolment::ENVIRONMENT_FILE;
+use crate::enrolment::{ENVIRONMENT_FILE, SERVICE_MOUNTS};
 
 /// A hint to put before the error. None if this process is not such a service, or its unit is not the cause.
 pub(super) fn for_archive(url: &str) -> Option<String> {
@@ -19,16 +19,31 @@ pub(super) fn for_archive(url: &str) -> Option<String> {
             )
         });
     }
-    // A unit of a user has its file elsewhere, and no sandbox for files.
-    let path = Some(Path::new(url.trim_start_matches("file://")))
-        .filter(|_| environment.starts_with("/etc/"))?;
-    let nearest = path.ancestors().find(|directory| directory.exists())?;
-    let is_hidden = ["/home", "/root"].iter().any(|top| path.starts_with(top) && !path.exists());
-    (is_hidden || is_in_private_tmp(url) || access(nearest, Access::WRITE_OK) == Err(Errno::ROFS)).then(|| {
+    is_outside_sandbox(url).then(|| {
         "the service's sandbox does not include this directory. To add it, run this on each node's host: \
          `sudo packmaster service`. The error is: "
             .to_owned()
     })
+}
+
+/// Whether this process is such a service.
+pub(super) fn is_service() -> bool {
+    std::env::var_os(ENVIRONMENT_FILE).is_some()
+}
+
+/// Whether this process is such a service, and its unit hides the directory at `url`, or makes it read-only.
+pub(super) fn is_outside_sandbox(url: &str) -> bool {
+    // A unit of a user has its file elsewhere, and no sandbox for files.
+    if !std::env::var(ENVIRONMENT_FILE).is_ok_and(|file| file.starts_with("/etc/")) {
+        return false;
+    }
+    let path = Path::new(url.trim_start_matches("file://"));
+    let Some(nearest) = path.ancestors().find(|directory| directory.exists()) else { return false };
+    let is_hidden = ["/home", "/root"].iter().any(|top| path.starts_with(top) && !path.exists());
+    // The unit has these directories for writing, so it is their own mount that is read-only.
+    let is_mount = SERVICE_MOUNTS.iter().any(|top| path.starts_with(top));
+    let is_read_only = !is_mount && access(nearest, Access::WRITE_OK) == Err(Errno::ROFS);
+    is_hidden || is_in_private_tmp(url) || is_read_only
 }
 
 /// Whether the archive would be written to the service's own /tmp, which systemd deletes when the service stops.

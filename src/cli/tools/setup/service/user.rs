@@ -1,0 +1,231 @@
+//! Chooses the user as whom a service runs, creates that user if needed, and gives it the service's files.
+
+use std::os::unix::fs::{MetadataExt, lchown};
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, bail, ensure};
+use packmaster_server::enrolment::home::EnrolmentDirectory;
+use packmaster_server::security::Role;
+use packmaster_server::system::Account;
+use packmaster_server::{errln, sudo};
+use rustix::process::geteuid;
+
+use super::place::packaged_name;
+use super::text::SystemdUnitSpec;
+use crate::client::units::SystemdUnit;
+use crate::tools::setup::word;
+
+/// The id of the user `packmaster` on all hosts, as in deploy/packages/sysusers.conf.
+const COMMON_UID: u32 = 60972;
+/// Where the user `packmaster` of a package may have files.
+const PACKAGED_DIRECTORIES: [&str; 4] =
+    ["/var/lib/packmaster", "/var/log/packmaster", "/var/backups/packmaster", "/etc/packmaster"];
+
+/// The user and group as which a service runs.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct ServiceUser {
+    pub uid: u32,
+    pub gid: u32,
+}
+
+impl From<&Account> for ServiceUser {
+    fn from(account: &Account) -> ServiceUser {
+        ServiceUser { uid: account.uid, gid: account.gid }
+    }
+}
+
+fn owner_of(path: &Path) -> std::io::Result<ServiceUser> {
+    path.metadata().map(|file| ServiceUser { uid: file.uid(), gid: file.gid() })
+}
+
+pub(super) fn present_user(home: &EnrolmentDirectory) -> Result<ServiceUser> {
+    Ok(owner_of(home.path())?)
+}
+
+fn run(program: &str, arguments: &[&str]) -> Result<()> {
+    let done = Command::new(program)
+        .args(arguments)
+        .output()
+        .with_context(|| format!("cannot run {program}"))?;
+    ensure!(
+        done.status.success(),
+        "{program} has failed: {}",
+        String::from_utf8_lossy(&done.stderr).trim()
+    );
+    Ok(())
+}
+
+/// Creates the users and directories of the packaged units. The tarball has no script that would have done that.
+pub(super) fn create_packaged_users() -> Result<()> {
+    if [Role::Node, Role::Proxy]
+        .into_iter()
+        .all(|role| Account::named(packaged_name(role)).is_some())
+    {
+        return Ok(());
+    }
+    run("systemd-sysusers", &["packmaster.conf"])?;
+    run("systemd-tmpfiles", &["--create", "packmaster.conf"])
+}
+
+/// Whether the shell script succeeds for this user. Its arguments begin with `$0`.
+fn succeeds_as<'a>(
+    account: &Account,
+    script: &str,
+    paths: impl IntoIterator<Item = &'a Path>,
+) -> bool {
+    let mut trial = Command::new("/bin/sh");
+    trial.args(["-c", script]).args(paths).uid(account.uid).gid(account.gid).current_dir("/");
+    trial.stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok_and(|status| status.success())
+}
+
+fn can_run_program(account: &Account, plan: &SystemdUnitSpec) -> bool {
+    succeeds_as(account, r#""$0" --version"#, [plan.program.as_path()])
+}
+
+fn can_reach_directory(account: &Account, plan: &SystemdUnitSpec) -> bool {
+    succeeds_as(account, r#"[ -e "$0" ]"#, [plan.unit.home.path()])
+}
+
+/// A missing directory in /run is created for the user.
+fn can_write_outputs(account: &Account, plan: &SystemdUnitSpec) -> bool {
+    plan.outputs
+        .iter()
+        .all(|place| succeeds_as(account, r#"[ ! -e "$0" ] || [ -w "$0" ]"#, [place.as_path()]))
+}
+
+/// Chooses the user for a directory that root owns: the package's user, or else the owner of the imported file, who ran
+/// the stock server, or else the caller of sudo. Keeps root if none of them can use the program, sockets and log.
+pub(super) fn new_user(plan: &SystemdUnitSpec) -> Result<ServiceUser> {
+    let home = &plan.unit.home;
+    if plan.user.uid != 0 || !geteuid().is_root() {
+        return Ok(plan.user);
+    }
+    let packaged = if plan.unit.is_packaged() {
+        Account::named(packaged_name(home.identity()?.role))
+    } else {
+        None
+    };
+    let of_file = home
+        .note()?
+        .original
+        .and_then(|original| Account::with_uid(owner_of(&original.path).ok()?.uid));
+    let of_sudo =
+        std::env::var("SUDO_UID").ok().and_then(|uid| Account::with_uid(uid.parse().ok()?));
+    let accounts = Vec::from_iter(
+        [packaged, of_file, of_sudo].into_iter().flatten().filter(|account| account.uid != 0),
+    );
+    let chosen = accounts.iter().find(|account| {
+        can_run_program(account, plan)
+            && can_reach_directory(account, plan)
+            && can_write_outputs(account, plan)
+    });
+    if let (None, Some(account)) = (chosen, accounts.first()) {
+        errln!(
+            "warning: the service runs as root, because {} cannot reach the program or {}, or cannot write its \
+             sockets or its log",
+            account.name,
+            home.path().display()
+        );
+    }
+    Ok(chosen.map_or(plan.user, ServiceUser::from))
+}
+
+/// The user `packmaster`, which is created if it is missing. Fails unless it has the id that it has on all hosts, and
+/// can run this service.
+pub(super) fn common_user(plan: &SystemdUnitSpec) -> Result<ServiceUser> {
+    let name = packaged_name(Role::Node);
+    if let Some(other) = Account::with_uid(COMMON_UID).filter(|account| account.name != name) {
+        bail!(
+            "the user id {COMMON_UID} belongs to {} on this host. Give the nodes' users another id that is free on all \
+             hosts, with usermod, or use an archive in S3",
+            other.name
+        );
+    }
+    if Account::named(name).is_none() {
+        let line = format!(r#"u {name} {COMMON_UID} "packmaster node" /var/lib/packmaster"#);
+        run("systemd-sysusers", &["--inline", &line])?;
+    }
+    let account =
+        Account::named(name).with_context(|| format!("the user {name} could not be created"))?;
+    ensure!(
+        account.uid == COMMON_UID,
+        "the user {name} has the id {} on this host, not {COMMON_UID}. To change that, run:\n  {}",
+        account.uid,
+        renumbering_command(&plan.unit, &account)
+    );
+    ensure!(
+        can_run_program(&account, plan),
+        "the user {name} cannot run {}. Install the package or the tarball, and repeat the command with that program",
+        plan.program.display()
+    );
+    let home = &plan.unit.home;
+    ensure!(
+        can_reach_directory(&account, plan),
+        "the user {name} cannot reach {}. To move that directory, run:\n  {}",
+        home.path().display(),
+        moving_command(home)
+    );
+    ensure!(
+        can_write_outputs(&account, plan),
+        "the user {name} cannot write to the directories of this node's sockets and log. Allow that, and repeat the \
+         command. They are: {}",
+        Vec::from_iter(plan.outputs.iter().map(|path| word(path))).join(" ")
+    );
+    Ok(ServiceUser::from(&account))
+}
+
+fn common_user_command(directory: &Path) -> String {
+    format!("sudo {} service --common-user {}", sudo::program(), word(directory))
+}
+
+fn renumbering_command(unit: &SystemdUnit, account: &Account) -> String {
+    let directories = PACKAGED_DIRECTORIES.map(Path::new).into_iter().chain([unit.home.path()]);
+    let directories = Vec::from_iter(directories.filter(|path| path.exists()).map(word)).join(" ");
+    format!(
+        "sudo systemctl stop {}; sudo usermod --uid {COMMON_UID} {name} && sudo find {directories} -uid {} \
+         -exec chown -h {name} {{}} + && {}",
+        unit.name,
+        account.uid,
+        common_user_command(unit.home.path()),
+        name = account.name
+    )
+}
+
+fn moving_command(home: &EnrolmentDirectory) -> String {
+    let new = Path::new("/var/lib").join(home.path().file_name().unwrap_or_default());
+    format!(
+        "sudo test ! -e {1} && sudo {2} service --remove {0} && sudo mv -T {0} {1} && {3}",
+        word(home.path()),
+        word(&new),
+        sudo::program(),
+        common_user_command(&new)
+    )
+}
+
+/// Gives the service's user what root has written below `path`.
+pub(super) fn hand_over(path: &Path, user: ServiceUser) -> std::io::Result<()> {
+    if user.uid == 0 || !geteuid().is_root() {
+        return Ok(());
+    }
+    change_owner(path, 0, user)
+}
+
+/// Gives `user` what `former_uid` owns below `path`. Links are not followed. A directory changes after its contents, so
+/// that an interrupted change can be repeated.
+pub(super) fn change_owner(path: &Path, former_uid: u32, user: ServiceUser) -> std::io::Result<()> {
+    // A running node may have removed the file.
+    let Ok(file) = path.symlink_metadata() else { return Ok(()) };
+    if file.is_dir() {
+        for entry in std::fs::read_dir(path)?.flatten() {
+            change_owner(&entry.path(), former_uid, user)?;
+        }
+    }
+    // The directory's owner may have linked a file of root into it.
+    let may_be_foreign = former_uid == 0 && !file.is_dir() && file.nlink() > 1;
+    if file.uid() == former_uid && !may_be_foreign {
+        lchown(path, Some(user.uid), Some(user.gid))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,142 @@
+//! An archive in a directory that some node cannot use, so that this node cannot be the archiver.
+
+use std::path::Path;
+
+use packmaster_proto::control::{ArchiveDirectory, DirectoryAccess, NodeReport};
+
+use super::{Facts, Finding};
+use crate::admin::backups::newest_report;
+use crate::admin::shell::quoted;
+use crate::admin::view::ClusterView;
+use crate::control::ARCHIVE_URL;
+
+/// Why a node cannot use the directory. The remedy of an earlier obstacle may also remove the later ones.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Obstacle {
+    OutsideSandbox,
+    NotMounted,
+    ReadOnly,
+    Denied,
+    NotWritable,
+    NotCreatable,
+}
+
+/// The node's check of the present archive. None for a node before 0.5.0, and for an archive in S3.
+fn check_of(view: &ClusterView, report: &NodeReport) -> Option<ArchiveDirectory> {
+    let url_changed = view.state.settings_changed.get(ARCHIVE_URL);
+    report.archive_directory.filter(|check| Some(&check.url_changed) == url_changed)
+}
+
+fn obstacle(view: &ClusterView, report: &NodeReport) -> Option<Obstacle> {
+    let exists_elsewhere = view.fresh_beats().any(|(_, beat)| {
+        let access = check_of(view, beat.report()).map(|check| check.access());
+        matches!(access, Some(DirectoryAccess::InUse | DirectoryAccess::Writable))
+    });
+    match check_of(view, report).map(|check| check.access()) {
+        Some(DirectoryAccess::OutsideSandbox) => Some(Obstacle::OutsideSandbox),
+        Some(DirectoryAccess::ReadOnly) => Some(Obstacle::ReadOnly),
+        Some(DirectoryAccess::Denied) => Some(Obstacle::Denied),
+        Some(DirectoryAccess::NotWritable) => Some(Obstacle::NotWritable),
+        Some(DirectoryAccess::NoParent) => Some(Obstacle::NotMounted),
+        _ if report.is_archive_unseen => Some(Obstacle::NotMounted),
+        Some(DirectoryAccess::NotCreatable) if exists_elsewhere => Some(Obstacle::NotMounted),
+        Some(DirectoryAccess::NotCreatable) => Some(Obstacle::NotCreatable),
+        _ => None,
+    }
+}
+
+/// The value of `NodeStatus::can_use_archive`.
+pub(in crate::admin) fn can_use(view: &ClusterView, report: &NodeReport) -> Option<bool> {
+    let check = check_of(view, report)?;
+    if obstacle(view, report).is_some() {
+        return Some(false);
+    }
+    (check.access() == DirectoryAccess::InUse).then_some(true)
+}
+
+pub(super) fn unusable(facts: &Facts<'_>) -> Vec<Finding> {
+    let view = facts.view;
+    let Some(archive) = &facts.status.backups.archive else { return Vec::new() };
+    let obstacles =
+        Vec::from_iter(view.fresh_beats().filter_map(|(member, beat)| {
+            Some((obstacle(view, beat.report())?, member.name.as_str()))
+        }));
+    let Some(&(first, _)) = obstacles.iter().min() else { return Vec::new() };
+    let hindered = obstacles.iter().filter(|(obstacle, _)| *obstacle == first);
+    let names = Vec::from_iter(hindered.map(|(_, name)| *name)).join(", ");
+    let path = archive.url.trim_start_matches("file://");
+    let parent = Path::new(path).parent().and_then(Path::to_str).unwrap_or(path);
+    let finding = match first {
+        Obstacle::OutsideSandbox => Finding::new(
+            format!("The archive's directory is outside the sandbox of {names}."),
+            format!(
+                "packmaster service  # on the hosts of {names}, one at a time: adds the directory to the unit"
+            ),
+        ),
+        Obstacle::NotMounted => Finding::new(
+            format!("The archive's files are not visible to {names}."),
+            format!(
+                "ls -ld {}  # on the hosts of {names}: check that the same directory is mounted on every host",
+                quoted(parent)
+            ),
+        ),
+        Obstacle::ReadOnly => Finding::new(
+            format!("The archive's directory is read-only for {names}."),
+            format!(
+                "findmnt --target {}  # on the hosts of {names}: mount it for writing, or allow it with \
+                 ReadWritePaths= in the unit",
+                quoted(parent)
+            ),
+        ),
+        Obstacle::Denied | Obstacle::NotWritable | Obstacle::NotCreatable => {
+            no_permission(view, first, &names, path)
+        }
+    };
+    vec![finding]
+}
+
+/// Only its owner can use an archive, so the nodes need one user id before the directory can be given to that user.
+fn no_permission(view: &ClusterView, obstacle: Obstacle, names: &str, path: &str) -> Finding {
+    let checks =
+        Vec::from_iter(view.fresh_beats().filter_map(|(member, beat)| {
+            Some((member.name.as_str(), check_of(view, beat.report())?))
+        }));
+    let uid = checks.first().map_or(0, |(_, check)| check.uid);
+    let text = format!("The archive's directory is not writable for {names}");
+    if checks.iter().any(|(_, check)| check.uid != uid) {
+        let users = checks.iter().map(|(name, check)| format!("{name} as {}", check.uid));
+        let users = Vec::from_iter(users).join(", ");
+        let advice = if checks.iter().all(|(_, check)| check.is_service) {
+            "packmaster service --common-user  # on each node's host, one at a time: gives the nodes the same user id"
+        } else {
+            "ps -o uid,user,args -C packmaster  # on each node's host: run all nodes under the same user id"
+        };
+        return Finding::new(
+            format!("{text}, and the nodes run under different user ids ({users})."),
+            advice,
+        );
+    }
+    let below = quoted(&format!("{}/{}", path.trim_end_matches('/'), view.cluster));
+    let path = quoted(path);
+    let has_archive = newest_report(view).is_some_and(|report| !report.folder.is_empty());
+    // A directory that this cluster has never written to may have other people's files, so it keeps its owner.
+    let advice = match obstacle {
+        Obstacle::NotCreatable => {
+            format!(
+                "sudo install -d -m 700 -o {uid} {path}  # on one host, or on the file server if it refuses root"
+            )
+        }
+        _ if has_archive => format!(
+            "sudo chown -R {uid} {path}  # on one host, or on the file server, if the directory has only the archive"
+        ),
+        Obstacle::NotWritable => {
+            format!(
+                "packmaster ctl config set archive.url {below}  # as root, it creates a directory for the nodes"
+            )
+        }
+        _ => format!(
+            "namei -l {path}  # the user {uid} must own the directory, and be allowed to enter those above it"
+        ),
+    };
+    Finding::new(format!("{text} (user id {uid})."), advice)
+}
