@@ -31,6 +31,7 @@ jobs:
           version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
           rustup toolchain install "$version" --profile minimal
           rustup default "$version"
+      - run: sudo apt-get update -qq && sudo apt-get install -y -qq dpkg-dev rpm python3-venv
       - run: deploy/release "$RUNNER_TEMP/files"
       - run: .ci/installs "$RUNNER_TEMP/files" wheel
       - uses: actions/upload-artifact@v4

@@ -11,6 +11,7 @@ All hosts have DIR/shared at /mnt/archive and /srv/shared. Root logs in with ssh
 Nothing else can be reached, not even a mirror of Debian.
 Needs root, and the Debian packages debootstrap, systemd-container and iproute2. The first `up` makes the root file system, in
 $DEPLOYMENT_DIR (default: target/deployment) and from $DEBIAN_MIRROR (default: the one that apt uses).
+$DEBIAN_SUITE names the release, such as trixie.
 """
 import os
 import shutil
@@ -22,7 +23,9 @@ import zlib
 from pathlib import Path
 
 ADDRESSES = {'db1': '10.0.0.1', 'db2': '10.0.0.2', 'db3': '10.0.0.3', 'app': '10.0.0.100'}
-SUITE = 'bookworm'
+# The hosts run programs that were linked on this machine, so their glibc must be as new. Debian 12 has 2.36.
+GLIBC = tuple(map(int, os.confstr('CS_GNU_LIBC_VERSION').split()[1].split('.')))
+SUITE = os.environ.get('DEBIAN_SUITE') or ('bookworm' if GLIBC <= (2, 36) else 'trixie' if GLIBC <= (2, 41) else 'sid')
 # Beside Debian's minimum: what an administrator expects on any server.
 PACKAGES = 'systemd-sysv,libpam-systemd,dbus,iproute2,procps,logrotate,sudo,openssh-server'
 ENVIRONMENT = ['PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin', 'HOME=/root', 'LANG=C.UTF-8']
@@ -31,6 +34,7 @@ PATIENCE_S = 120
 # In a mount namespace of its own, so that no mount outlives the host. The cgroup keeps the hosts' systemds apart.
 BOOT = """
 for cgroup in $CGROUPS; do mkdir -p $cgroup && echo $$ >$cgroup/cgroup.procs; done
+[ ! -d /sys/fs/cgroup/unified ] || mount --bind /sys/fs/cgroup/unified /sys/fs/cgroup
 mkdir -p changes work root /run/systemd/nspawn
 mount -t tmpfs tmpfs /run/systemd/nspawn
 mount -t overlay -o "lowerdir=$IMAGE,upperdir=changes,workdir=work" overlay root
@@ -58,10 +62,10 @@ def mirror():
     return os.environ.get('DEBIAN_MIRROR') or (listed or ['http://deb.debian.org/debian'])[0]
 
 
-def image():
+def image(suite, packages):
     """The root file system that all hosts share. None of them writes to it."""
     cache = Path(os.environ.get('DEPLOYMENT_DIR') or Path(__file__).parents[2] / 'target/deployment').resolve()
-    done = cache / f'{SUITE}-{zlib.crc32(PACKAGES.encode()):08x}'
+    done = cache / f'{suite}-{zlib.crc32(packages.encode()):08x}'
     if done.exists():
         return done
     print(f'making {done}, which takes a minute or two')
@@ -70,7 +74,7 @@ def image():
     # dpkg would sync thousands of files.
     (root / 'etc/dpkg/dpkg.cfg.d').mkdir(parents=True)
     (root / 'etc/dpkg/dpkg.cfg.d/unsafe-io').write_text('force-unsafe-io\n')
-    call('unshare', '--mount', 'debootstrap', '--variant=minbase', f'--include={PACKAGES}', SUITE, root, mirror())
+    call('unshare', '--mount', 'debootstrap', '--variant=minbase', f'--include={packages}', suite, root, mirror())
     (root / 'etc/machine-id').write_text('')
     (root / 'etc/resolv.conf').write_text('')
     (root / 'etc/hosts').write_text('127.0.0.1 localhost\n' + ''.join(f'{at} {name}\n' for name, at in ADDRESSES.items()))
@@ -112,9 +116,9 @@ class Host:
         self.lan, self.name, self.address = lan, name, ADDRESSES[name]
         self.home = lan.home / name
         self.nspawn = Process(lan.home / f'{name}.pid')
-        # With cgroups of version 1, systemd uses two hierarchies.
+        # systemd 258 knows only cgroups of version 2, so the hosts get those if this machine has both.
         top = Path('/sys/fs/cgroup')
-        tops = [it for it in (top / 'systemd', top / 'unified') if it.exists()] or [top]
+        tops = [it for it in (top / 'unified', top / 'systemd') if it.exists()][:1] or [top]
         self.cgroups = [it / f'hosts-{zlib.crc32(bytes(lan.home)):08x}-{name}' for it in tops]
 
     def init(self):
@@ -184,8 +188,8 @@ class Lan:
     def within(self):
         return ['nsenter', '--net', f'--target={self.holder.pid()}']
 
-    def up(self):
-        root = image()
+    def up(self, suite=SUITE, packages=PACKAGES):
+        root = image(suite, packages)
         self.home.mkdir(parents=True)
         (self.home / 'image').symlink_to(root)
         (self.home / 'shared').mkdir()

@@ -1,6 +1,6 @@
 """deploy/container: the image, and compose.yaml with the commands of deploy/guides/containers.md.
 
-Needs a running Docker Engine, docker-compose and readelf.
+Needs a running Docker Engine, Compose 1 or later, and readelf.
 """
 import json
 import os
@@ -12,6 +12,7 @@ from common import BINARY, DEPLOY, Scene, attempt, need, run, shell, step, wait_
 NAMES = ['n1', 'n2', 'n3']
 PORTS = {name: 25972 + i for i, name in enumerate(NAMES)}
 ADDRESSES = [f'127.0.0.1:{port}' for port in PORTS.values()]
+COMPOSE = 'docker compose' if shutil.which('docker') and attempt('docker', 'compose', 'version').returncode == 0 else 'docker-compose'
 
 
 class Project:
@@ -31,7 +32,7 @@ class Project:
         scene.callback(lambda: (scene.home / 'compose.log').write_text(self.compose('logs --no-color')))
 
     def compose(self, line):
-        return run('docker-compose', *line.split(), cwd=self.home, env=self.env)
+        return run(*COMPOSE.split(), *line.split(), cwd=self.home, env=self.env)
 
     def container(self, name):
         """Faster than asking docker-compose."""
@@ -165,12 +166,12 @@ def with_tokens(scene, tag):
                **{f'{name.upper()}_PORT': str(port) for name, port in PORTS.items()})
 
     def compose(line):
-        return run('docker-compose', *line.split(), cwd=DEPLOY / 'container', env=env)
+        return run(*COMPOSE.split(), *line.split(), cwd=DEPLOY / 'container', env=env)
 
     def wait_healthy():
         wait_for('three voters', lambda: json.loads(compose('exec -T n1 packmaster status --json'))['survives_failures'] == 1)
 
-    guide = (DEPLOY / 'guides/containers.md').read_text()
+    guide = (DEPLOY / 'guides/containers.md').read_text().replace('docker compose', COMPOSE)
     try:
         shell(guide[guide.index('    cd deploy/container'):].split('\n\n')[0], cwd=DEPLOY.parent, env=env)
         wait_healthy()
@@ -187,7 +188,7 @@ def with_tokens(scene, tag):
         wait_for('the refusal', lambda: 'needs a token' in compose('logs --no-color n1'))
         compose('start n2 n3')
         wait_for('a master', lambda: compose('exec -T n2 packmaster ctl probe ready') is not None)
-        shell(guide[guide.index('    TOKEN=$(docker-compose exec -T n2'):].split('\n\n')[0], cwd=DEPLOY / 'container', env=env)
+        shell(guide[guide.index(f'    TOKEN=$({COMPOSE} exec -T n2'):].split('\n\n')[0], cwd=DEPLOY / 'container', env=env)
         wait_healthy()
         writers.wait_for_progress()
         writers.check(*ADDRESSES)
@@ -197,7 +198,7 @@ def with_tokens(scene, tag):
 
 
 def main():
-    need('docker-compose')
+    need(COMPOSE.split()[0])
     with Scene('container') as scene:
         tag = image.build(scene)
         step('the image is built')

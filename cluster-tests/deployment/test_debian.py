@@ -293,15 +293,16 @@ def purge(site):
 def join_without_package(site):
     """A node that waits to be added has started. The watchdog leaves it alone until its core runs."""
     app = site.app
-    sh(app, 'cp /usr/bin/packmaster . && apt-get purge -y packmaster')
-    run('cp', '--recursive', DEPLOY, app.path('/root'))
-    sh(app, advised('debian.md', '## Without the package'))
+    sh(app, 'apt-get purge -y packmaster')
+    run('cp', run(DEPLOY / 'packages/tarball', BINARY, site.scene.home).strip(), app.path('/root'))
+    sh(app, advised('debian.md', '## The tarball'))
     config = advised('by-hand.md', '### Without a list').replace('"10.0.0.2"', f'"{app.address}"')
     app.path(CONFIG).write_text(config + '[tls]\n' + ''.join(f'{it} = "/etc/packmaster/tls/{it}.pem"\n' for it in ('ca', 'cert', 'key')))
     drop_in(app, 'packmaster', f'[Service]\nWatchdogSec={WATCHDOG_S}\n')
     sh(app, """packmaster cert node n4 && cp -r certs/node-n4 /etc/packmaster/tls && chown -R packmaster: /etc/packmaster/tls
         echo PACKMASTER_NODE=n4 >/etc/packmaster/node.env && systemctl enable --now packmaster""")
     wait_for('the advice', lambda: 'packmaster ctl member add n4' in show(app, 'StatusText'))
+    assert 'y' in show(app, 'WatchdogUSec').replace('infinity', ''), 'systemd 239 needs a limit of years, and ignores 0'
     time.sleep(1.5 * WATCHDOG_S)
     site.admin('packmaster ctl member add n4 --role learner --wait')
     watchdog_restarts(app, 'packmaster')

@@ -1,7 +1,7 @@
 """The life of a cluster that `serve` and `join` have made, on hosts with real systemd (hosts.py).
 
-It is lived twice: with units of the system, and with units of the user ann. Commands that the program prints are run as they
-are. Needs debootstrap, systemd-container, iproute2 and faketime.
+It is lived twice with the wheel's program: with units of the system, and with units of the user ann. Commands that the
+program prints are run as they are. Needs debootstrap, systemd-container, iproute2 and faketime.
 """
 import glob
 import json
@@ -11,8 +11,9 @@ import shlex
 import sys
 import textwrap
 
-from common import BINARY, CACHE, DEPLOY, ROOT, Scene, attempt, need, run, step, wait_for
+from common import BINARY, DEPLOY, ROOT, Scene, attempt, need, run, step, wait_for
 from hosts import Lan
+from previous import previous_release
 
 VENV = '/home/ann/my 100% venv'
 SUDO = 'sudo "$(command -v packmaster)"'
@@ -117,9 +118,11 @@ def install(life):
     token = ''
     for command, name in (line.rsplit('#', 1) for line in block.splitlines()):
         host = life.lan.hosts[name.strip()]
-        if command.startswith('pip '):
+        if ' apt ' in command:
             life.pip_install(host)
             continue
+        # The wheel's services run as ann, who needs sudo only to install them.
+        command = command.replace('sudo packmaster', SUDO if '--service' in command else 'packmaster')
         said = life.sh(host, command.replace('TOKEN', token))
         token = said.split('packmaster join ')[-1].split()[0] if 'invite' in command else token
         if '--service' in command:
@@ -269,12 +272,8 @@ def mistakes(life):
 
 
 def unit_of_previous_release(life):
-    version = re.search(r'PREVIOUS: .*?"(.*?)"', (ROOT / 'cluster-tests/src/binary.rs').read_text())[1]
-    old = CACHE.parent / f'cluster-tests/packmaster-{version}/packmaster'
-    if not old.exists():
-        run('cargo', 'test', '-p', 'cluster-tests', '--test', 'processes', '--', '--ignored', 'upgraded_in_place', timeout=None)
     host = life.app
-    life.pip_install(host, old)
+    life.pip_install(host, previous_release())
     life.sh(host, 'packmaster serve --file /srv/old.durus >log 2>&1 & until grep -q "serving as master" log; do sleep 0.1; done')
     life.sh(host, f'packmaster serve --stop; {SUDO} service /srv/old.packmaster')
     for program, command in (None, 'true'), (BINARY, 'systemctl restart packmaster-old-n1'), (None, 'packmaster service /srv/old.packmaster'):

@@ -20,20 +20,20 @@ use hosts::{APP, Hosts, wait_for};
 
 use crate::guides::block;
 
-/// With PACKMASTER_WHEEL, the first line installs that wheel. Otherwise the program of the other tests is used.
+/// These hosts have no systemd, so the lines run in terminals, as the README allows. With PACKMASTER_WHEEL, they use
+/// that wheel, installed as the guide says. `deployment/test_systems.py` runs the lines as they are printed.
 #[test]
 fn the_five_lines_of_the_readme_survive_the_first_host() {
     let Some(mut hosts) = Hosts::new() else { return };
-    let text = block("README.md", "# packmaster");
+    let text = block("README.md", "# packmaster").replace("sudo ", "").replace(" --service", "");
     let lines = Vec::from_iter(text.lines().map(|line| line.split("  #").next().unwrap().trim()));
-    let [install, serve, invite, join, proxy] = lines[..] else { panic!("{text}") };
+    let [_, serve, invite, join, proxy] = lines[..] else { panic!("{text}") };
     if let Ok(wheel) = std::env::var("PACKMASTER_WHEEL") {
         // The hosts do not reach a package index.
-        let script =
-            format!("cp \"$0\" . && python3 -m venv venv && . venv/bin/activate && {install}");
+        let script = format!("cp \"$0\" .\n{}", block("deploy/guides/install.md", "## The wheel"));
         let mut shell = std::process::Command::new("bash");
         cluster_tests::stock::run(
-            shell.args(["-c", &script, &wheel]).current_dir(hosts.path(APP, "")),
+            shell.args(["-ec", &script, &wheel]).current_dir(hosts.path(APP, "")),
         )
         .unwrap();
         hosts.bin = hosts.path(APP, "venv/bin");
