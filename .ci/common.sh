@@ -62,6 +62,8 @@ need_test_tools() {
 # Runs `cargo test` with these arguments. It also fails if no test ran, or if one was skipped without a reason.
 cargo_test() {
     local log
+    # The tests build the whole workspace offline, and `-p` would download only the libraries of one package.
+    cargo fetch --quiet --locked
     log=$(mktemp -p "$CARGO_TARGET_DIR" tests.XXXXXX.log)
     if ! cargo test "$@" 2>&1 | tee "$log"; then
         # A panic's message is followed by long logs of nodes, and CI services show only the end of the output.
