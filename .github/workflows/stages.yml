@@ -36,6 +36,7 @@ jobs:
         if: matrix.stage == 'deployment'
         run: sudo apt-get update -qq && sudo apt-get install -y -qq debian-archive-keyring
       # As root, because the tests of real faults create network namespaces and mount small disks.
-      - run: sudo env PATH="$PATH" HOME="$HOME" FUZZ_SECONDS=60 .ci/run "$STAGE"
+      # The tests keep their files in the target directory. Below /home, a default ACL would override their umask.
+      - run: sudo env PATH="$PATH" HOME="$HOME" CARGO_TARGET_DIR=/var/cache/packmaster-ci FUZZ_SECONDS=60 .ci/run "$STAGE"
         env:
           STAGE: ${{ matrix.stage }}
