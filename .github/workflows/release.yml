@@ -34,7 +34,7 @@ jobs:
       - run: sudo apt-get update -qq && sudo apt-get install -y -qq dpkg-dev rpm python3-venv
       - run: deploy/release "$RUNNER_TEMP/files"
       - run: .ci/installs "$RUNNER_TEMP/files" wheel
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: packmaster-${{ matrix.architecture }}
           path: ${{ runner.temp }}/files
