@@ -5,7 +5,7 @@
 //! like the verification of the archive, gets one budget in a month, and catches up in single days at the end.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use cluster_tests::disks::SmallDisk;
@@ -149,6 +149,12 @@ impl Site {
         panic!("the archive was not verified in a month: {:?}", self.status_at_rest().backups);
     }
 
+    fn first_archived_seq(&self) -> Result<u64, String> {
+        let listed = self.hosts.attempt(APP, "packmaster archive list archive --output json")?;
+        let listed: serde_json::Value = serde_json::from_str(&listed).unwrap();
+        Ok(listed["ranges"][0]["first_seq"].as_u64().unwrap())
+    }
+
     fn wait_until_check_passes(&self) {
         wait_for("a status without problems", || {
             self.hosts.attempt(0, "packmaster status --check")
@@ -156,19 +162,13 @@ impl Site {
     }
 }
 
+fn committed_seq(status: &Status) -> u64 {
+    status.nodes.iter().map(|node| node.committed_seq).max().unwrap()
+}
+
 fn space_problems(status: &Status) -> Vec<&str> {
     let codes = status.problems.iter().map(|problem| problem.code.as_str());
     codes.filter(|code| SPACE_PROBLEMS.contains(code)).collect()
-}
-
-fn directory_bytes(directory: &Path) -> u64 {
-    let size = |entry: fs::DirEntry| match entry.metadata() {
-        Ok(metadata) if metadata.is_dir() => directory_bytes(&entry.path()),
-        Ok(metadata) => metadata.len(),
-        // The archiver has just removed it.
-        Err(_) => 0,
-    };
-    fs::read_dir(directory).into_iter().flatten().flatten().map(size).sum()
 }
 
 #[test]
@@ -184,12 +184,14 @@ fn long_run_two_years_alone_lose_no_commit_and_never_lack_space() {
     site.store(LIVE_PIECES);
     let writers = site.hosts.paced_writers(APP, "w", 0.2);
 
+    let mut month_end_seqs = Vec::new();
     for month in 1..=MONTHS {
         for _ in 0..FORTNIGHTS_IN_MONTH {
             site.store(PIECES_IN_FORTNIGHT);
             let status = site.status_at_rest();
             assert_eq!(space_problems(&status), [""; 0], "month {month}: {}", status.summary);
         }
+        month_end_seqs.push(committed_seq(&site.status_at_rest()));
         site.set_clock(month * DAYS_IN_MONTH);
         match month % 4 {
             0 => site.reboot(&[0, 1, 2, APP]),
@@ -208,12 +210,13 @@ fn long_run_two_years_alone_lose_no_commit_and_never_lack_space() {
         assert!(node.certificate.as_ref().unwrap().days_left > 0, "{}", node.name);
     }
 
-    let stored_bytes = site.stored_pieces * PIECE_BYTES;
-    wait_for("the removal of what the archive need not keep", || match directory_bytes(&archive) {
-        bytes if bytes < stored_bytes / 2 => Ok(()),
-        bytes => Err(format!("it has {bytes} bytes")),
+    // The 90 days that are kept begin after the commits of the third month from the end, and before those of the last.
+    let [.., expired_seq, _, kept_seq, _] = month_end_seqs[..] else { unreachable!() };
+    wait_for("an archive that begins 90 days ago", || match site.first_archived_seq()? {
+        seq if expired_seq < seq && seq <= kept_seq => Ok(()),
+        seq => Err(format!("it begins at {seq}, and the months end at {month_end_seqs:?}")),
     });
-    let committed_seq = status.nodes.iter().map(|node| node.committed_seq).max().unwrap();
+    let committed_seq = committed_seq(&status);
     site.hosts.wait_until(0, "the last commit in the archive", |status| {
         status.backups.archive.as_ref().is_some_and(|archive| archive.seq >= committed_seq)
     });
