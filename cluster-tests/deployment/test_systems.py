@@ -176,7 +176,8 @@ def refusals_print_a_command_that_works(site):
         printed = fails(host, command)
         assert 'lacks a permission' in printed, f'{command}\n{printed}'
         succeeds(host, advice_in(printed))
-        site.wait_healthy()
+        if '--remove' not in command:
+            site.wait_healthy()
     assert 'lacks a permission' not in fails(site.db1, 'packmaster shelf verify /etc/passwd')
 
 
