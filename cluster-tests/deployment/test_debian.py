@@ -311,6 +311,8 @@ def join_without_package(site):
 def with_tokens(site):
     """With the package, `--service` uses its units, users and directories."""
     db1, db2, db3 = site.nodes
+    # `serve` creates no empty database while a member of the old cluster connects.
+    sh(site.app, 'systemctl disable --now packmaster')
     for host in site.nodes:
         sh(host, 'systemctl disable --now packmaster packmaster-backup.timer; rm -rf /var/lib/packmaster/* /var/backups/packmaster')
         sh(host, 'rm -r /etc/packmaster && systemd-tmpfiles --create packmaster.conf')
@@ -328,7 +330,7 @@ def with_tokens(site):
     writers.wait_for_progress()
     assert writers.check(f'{db3.address}:2972')['reconnects'] == 0
     sh(db1, 'packmaster ctl member remove n2 --wait --force --reason test')
-    wait_for('the end of n2', lambda: show(db2, 'ActiveState', 'packmaster-shop-n2') == 'inactive')
+    wait_for('the end of n2', lambda: show(db2, 'ActiveState') == 'inactive')
     assert show(db2, 'NRestarts') == '0'
     for host in db2, db3:
         sh(host, 'packmaster service --remove')
