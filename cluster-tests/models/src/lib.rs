@@ -10,6 +10,7 @@
 
 pub mod archiver;
 pub mod data_voters;
+pub mod early_promise;
 pub mod election;
 pub mod identity;
 pub mod log;

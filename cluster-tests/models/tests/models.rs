@@ -6,6 +6,7 @@
 //! counterexample.
 
 use packmaster_models::archiver::Archiver;
+use packmaster_models::early_promise::{self, EarlyPromise};
 use packmaster_models::election::{Election, Step};
 use packmaster_models::packs::Packs;
 use packmaster_models::restore::Restore;
@@ -510,6 +511,25 @@ fn each_rule_of_a_sync_is_needed() {
     let rules = [FreshAnswers, MasterOpen, SameEpoch, OnlyVoters, Majority, FeedAwaited];
     for rule in rules.into_iter().chain([Unproved, Quarantined, Accused, Replaced].map(Excluded)) {
         fall("syncs", Syncs::new(SYNCS).without(rule), "FreshRead");
+    }
+}
+
+// ---- promises before their fence is committed ----
+
+const EARLY_PROMISE: early_promise::Scope = early_promise::Scope { commits: 2, lost_promises: 2 };
+
+#[test]
+fn a_promise_before_its_fence_loses_no_commit() {
+    let _guard = one_at_a_time();
+    hold("early promise", EarlyPromise::new(EARLY_PROMISE));
+}
+
+#[test]
+fn each_rule_of_an_early_promise_is_needed() {
+    use early_promise::Rule::*;
+    let _guard = one_at_a_time();
+    for rule in [OnlyNextEpoch, SilentUntilNextEpoch, PromiseBinds] {
+        fall("early promise", EarlyPromise::new(EARLY_PROMISE).without(rule), "LeaderCompleteness");
     }
 }
 
