@@ -3,7 +3,7 @@
 //!
 //! A wrong delay makes the node slower or noisier, not unsafe, except `FOUND_AFTER_MS`. What an operator may want to
 //! change is not here, but in the node's configuration (`[timing]` and `[limits]`) or a setting of the cluster
-//! (`control::settings`).
+//! (`control::settings`). A wait that includes syncs or round trips also gets their measured time (`failover::speed`).
 
 use serde::{Deserialize, Serialize};
 
@@ -48,6 +48,10 @@ impl RetryTimer {
 
 // ---- Raft and elections ----
 
+/// Longer syncs and round trips do not extend a time limit further.
+pub const SYNC_MS_MAX: u64 = 2500;
+/// See `SYNC_MS_MAX`.
+pub const ROUND_TRIP_MS_MAX: u64 = 500;
 /// A new Raft leader is needed: each survivor waits this long for every living node with a lower id, so that they do
 /// not campaign at the same time.
 pub const CAMPAIGN_STEP_MS: u64 = 30;
@@ -71,8 +75,10 @@ pub const RECOVER_ELECTION_EVERY_MS: u64 = 60_000;
 pub const SLAVE_STALLED_MS: u64 = 1000;
 /// A process becomes a data voter at most once in this time. Otherwise a flapping link would stop commits each time.
 pub const VOTER_AGAIN_MS: u64 = 30_000;
-/// A node that was asked to stop hands over first, and stops after this long in any case.
+/// A node that was asked to stop hands over first, but waits at most this long.
 pub const STOP_PATIENCE_MS: u64 = 5000;
+/// The longest that `STOP_PATIENCE_MS` grows to on slow disks. After 30 s, systemd kills the node.
+pub(crate) const STOP_PATIENCE_MS_MAX: u64 = 20_000;
 
 // ---- heartbeats, status and administrators' requests ----
 

@@ -322,6 +322,12 @@ mutants! {
     OldFileNotReleased: "the file of an older generation is removed when its space is needed", "design";
     UselessPackRepeated: "low disk space starts a pack only if a mark shows that the pack frees enough", "design";
     CorruptionCutAsTorn: "damage to data that was once complete is corruption, not an incomplete write", "CTRL paper";
+    // Slow disks and long round trips.
+    HeartbeatAwaitsDisk: "the answer to a Raft heartbeat does not wait for the disk", "packmaster 0.4.0";
+    LimitsAssumeFastDisks: "time limits grow with the measured syncs and round trips", "packmaster 0.4.0";
+    CandidatesCompete: "a candidate lets a better one go first", "packmaster 0.4.0";
+    ProposalsPileUp: "a command that waits in the Raft log is not appended again", "packmaster 0.4.0";
+    PromiseAwaitsRaft: "after the loss of a master, the voters promise while Raft stores the fence", "packmaster 0.4.0";
 }
 
 #[cfg(debug_assertions)]

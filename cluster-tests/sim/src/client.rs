@@ -84,6 +84,8 @@ pub struct Client {
     missing: u32,
     /// Set for clients that only test whether commits work on this node.
     pub probing: Option<usize>,
+    /// The client waits this much longer after each answer.
+    pub rest_us: u64,
     pub packs: bool,
     /// The client uses a stateless object (`computed`), and creates one with the root.
     pub computes: bool,
@@ -153,6 +155,7 @@ impl Client {
             hand: None,
             missing: 0,
             probing: None,
+            rest_us: 0,
             packs: false,
             computes: false,
             stateless: None,

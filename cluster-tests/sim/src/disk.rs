@@ -109,6 +109,8 @@ pub struct DiskState {
     rotten_reads: u64,
     /// Redirects this process's handles from one inode to another, after it has re-created a file (`lead_to`).
     led: BTreeMap<u64, u64>,
+    /// Number of syncs of files and of the directory.
+    pub syncs: u64,
 }
 
 /// The part of a disk that outlives processes.
@@ -120,6 +122,7 @@ impl Medium {
     pub fn new(seed: u64) -> Medium {
         Medium(Arc::new(Mutex::new(DiskState {
             life: 0,
+            syncs: 0,
             fuse: None,
             broken: false,
             names: BTreeMap::new(),
@@ -384,6 +387,7 @@ impl Disk for SimDisk {
     fn sync_dir(&self) -> Result<(), DiskError> {
         let mut disk_state = self.lock("sync", ".")?;
         disk_state.change("sync", ".")?;
+        disk_state.syncs += 1;
         disk_state.names_changed = true;
         if disk_state.strikes(Error::Sync) {
             disk_state.fail_sync_dir();
@@ -548,6 +552,7 @@ impl DiskFile for SimFile {
 
     fn sync(&self) -> Result<(), DiskError> {
         let mut disk_state = self.enter("sync", true)?;
+        disk_state.syncs += 1;
         let number = disk_state.led_to(self.number);
         let fails = disk_state.strikes(Error::Sync);
         let disk_state = &mut *disk_state;

@@ -303,7 +303,12 @@ impl MutantTestSetup {
             M::StallElectsInVain => Options::with_hindrance(StallScenario::Everybody),
             M::LocalMasterReplaced => Options::with_hindrance(StallScenario::LocalMaster),
             M::SlowLineIsStalled => Options::with_hindrance(StallScenario::SlowLine),
-            M::CampaignWithoutBackoff => Options::with_hindrance(StallScenario::SlowVotes),
+            M::CampaignWithoutBackoff
+            | M::HeartbeatAwaitsDisk
+            | M::LimitsAssumeFastDisks
+            | M::CandidatesCompete
+            | M::ProposalsPileUp
+            | M::PromiseAwaitsRaft => Options::with_slow_failover(),
             M::PackWithoutPatience => Options::with_hindrance(StallScenario::Pauses),
             // These need machines with limited speeds. The situations for these rules occur at the end of a run.
             M::ToldWhatItNeverHad | M::ToldAllAtOnce => Options {

@@ -23,8 +23,8 @@ pub enum StallScenario {
     SlowLine,
     /// The master pauses in every attempt of a pack.
     Pauses,
-    /// The Raft leader fails while every record of the Raft logs takes long to sync.
-    SlowVotes,
+    /// The master fails while syncs or round trips take long (`world/slow.rs`).
+    SlowFailover,
 }
 
 #[derive(Clone, Debug)]
@@ -300,6 +300,11 @@ impl Options {
         }
     }
 
+    /// No faults except that syncs and round trips become slow at the end, and the master fails.
+    pub fn with_slow_failover() -> Options {
+        Options { wait_max_ms: 120_000, ..Options::with_hindrance(StallScenario::SlowFailover) }
+    }
+
     /// Obstacles, and few enough other faults that they can last.
     pub fn with_obstacles() -> Options {
         let usual = Options { every_us: Some(2_000_000), faults_ms: 12_000, ..Options::default() };
@@ -406,9 +411,11 @@ impl Options {
         Options { proxies: rng.index(2), ..options }
     }
 
-    /// For the soak: a scenario for every fourth seed, obstacles for every fourth, and restores for every eighth.
+    /// For the soak: a scenario for every fourth seed, obstacles for every fourth, restores for every eighth, and a slow
+    /// failover for one in 32.
     pub fn of_long_run(seed: u64) -> Options {
         let options = match seed % 8 {
+            4 if seed % 32 == 4 => return Options::with_slow_failover(),
             3 | 7 => Options::of_scenario(seed),
             5 => Options { wrong_clock: seed % 16 == 5, ..Options::with_restores() },
             1 => Options {

@@ -38,6 +38,7 @@ mod rollback;
 mod rounds;
 pub mod script;
 mod siege;
+mod slow;
 mod sound;
 mod stalls;
 mod starving;
@@ -105,8 +106,8 @@ pub struct World {
     loss_permille: u64,
     twice_permille: u64,
     lag_us: u64,
-    /// Every record of a Raft log takes this much longer.
-    raft_lag_us: u64,
+    /// Every message between two nodes takes half of this in addition.
+    round_trip_us: u64,
     late: LateMessages,
     /// The rate of each lane in bytes per second. `None`: unlimited.
     narrow: Option<u64>,
@@ -199,6 +200,7 @@ impl World {
                 stalled: false,
                 deferred: Vec::new(),
                 slow: 1,
+                sync_us: 0,
                 doom: None,
                 clocks: Clocks {
                     skew_us: rng.below(5_000_000) as i64,
@@ -267,7 +269,7 @@ impl World {
             loss_permille: 0,
             twice_permille: 0,
             lag_us: 0,
-            raft_lag_us: 0,
+            round_trip_us: 0,
             late: LateMessages::default(),
             narrow: None,
             besieged: false,

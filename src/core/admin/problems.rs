@@ -71,7 +71,7 @@ pub const KINDS: &[ProblemKind] = &[
     kind("pack_needed", Warning, space::pack_needed),
     kind("pack_interrupted", Warning, load::pack_interrupted),
     kind("pack_slow", Warning, load::pack_slow),
-    kind("disk_slow", Warning, load::slow_disks),
+    kind(DISK_SLOW, Warning, load::slow_disks),
     kind("proxy_silent", Info, proxies::silent),
     kind("pack_failed", Info, load::pack_failed),
     kind("commits_slow", Info, load::slow_commits),
@@ -99,6 +99,9 @@ pub struct Problem {
     /// What to do: a line for a shell, with the reason as a comment.
     pub advice: String,
 }
+
+/// The code of the problem that a node's syncs are slow.
+pub const DISK_SLOW: &str = "disk_slow";
 
 /// How urgent a problem is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -177,17 +177,58 @@ impl Controller {
 
     // ---- fenced: collect reports, elect ----
 
+    /// Asks the voters for their promises while Raft still stores this fence, which saves a sync and a round trip.
+    ///
+    /// The fence may never be committed, and then another election must end the promised epoch. So this is done only
+    /// for a master that a majority has lost anyway. It is safe only for the very next epoch (model `early_promise`).
+    pub fn ask_early(
+        &mut self,
+        fence: &FenceCommand,
+        view: &ControllerView<'_>,
+    ) -> Vec<ControllerAction> {
+        let mut out = Vec::new();
+        let epoch = Epoch(fence.epoch);
+        let is_lost = matches!(fence.reason(), Reason::MasterDead | Reason::MasterSilent);
+        let is_next = view.state.is_open() && epoch.0 == view.state.epoch().0 + 1;
+        if is_lost && is_next && !mutants::broken(Mutant::PromiseAwaitsRaft) {
+            self.begin_fence(epoch, view.now);
+            self.ask_voters(epoch, view, &mut out);
+        }
+        out
+    }
+
+    /// Forgets the reports about an earlier fence, unless this leader has seen the fence of `epoch` before.
+    fn begin_fence(&mut self, epoch: Epoch, now: Now) {
+        if self.fence.map(|(of, _)| of) == Some(epoch) {
+            return;
+        }
+        self.fence = Some((epoch, now));
+        if !mutants::broken(Mutant::OldReportsCounted) {
+            self.reports.clear();
+        }
+        self.asked.clear();
+        self.outage.get_or_insert(now);
+    }
+
+    /// Asks the voters whose reports are missing or do not count.
+    fn ask_voters(
+        &mut self,
+        epoch: Epoch,
+        view: &ControllerView<'_>,
+        out: &mut Vec<ControllerAction>,
+    ) {
+        for voter in view.state.voters() {
+            let counts = self.reports.get(&voter).is_some_and(|report| report.counts(view.state));
+            if !counts && self.asked.entry(voter).or_default().take(FENCE_AGAIN_MS, view.now) {
+                out.push(ControllerAction::AskFence { voter, epoch });
+            }
+        }
+    }
+
     fn fencing(&mut self, view: &ControllerView<'_>, out: &mut Vec<ControllerAction>) {
         let Some(fence) = view.state.fencing() else { return };
         let epoch = fence.epoch;
-        if self.fence.map(|(of, _)| of) != Some(epoch) {
-            self.fence = Some((epoch, view.now));
-            if !mutants::broken(Mutant::OldReportsCounted) {
-                self.reports.clear();
-            }
-            self.asked.clear();
-            self.outage.get_or_insert(view.now);
-        }
+        self.begin_fence(epoch, view.now);
         self.promote.take_if(|promote| Some(promote.asked.target) == fence.target);
         let since = self.fence.expect("just set").1;
         let voters = view.state.voters();
@@ -205,16 +246,12 @@ impl Controller {
             })
         };
         self.reports.retain(|id, report| fits(report) && voters.contains(id) && !gone(id, report));
-        for &voter in &voters {
-            let counts = self.reports.get(&voter).is_some_and(|report| report.counts(view.state));
-            if !counts && self.asked.entry(voter).or_default().take(FENCE_AGAIN_MS, view.now) {
-                out.push(ControllerAction::AskFence { voter, epoch });
-            }
-        }
+        self.ask_voters(epoch, view, out);
         let waited_ms = view.now.since_ms(since);
+        let limit_ms = view.phase_limit_ms(view.timing.open_timeout_ms);
         // If the others cannot elect a master in time, all reports count again.
         let mut left_out = stalls::left_out(view, fence);
-        left_out.retain(|_| waited_ms < view.timing.open_timeout_ms);
+        left_out.retain(|_| waited_ms < limit_ms);
         let mut reports = self.reports.clone();
         reports.retain(|voter, _| !left_out.contains(voter));
         let awaited = |voter: &NodeId| {
@@ -229,10 +266,10 @@ impl Controller {
         let promoted = fence
             .target
             .filter(|target| fence.reason == Reason::Promote && voters.contains(target));
-        if waited_ms < view.timing.open_timeout_ms && promoted.as_ref().is_some_and(is_expected) {
+        if waited_ms < limit_ms && promoted.as_ref().is_some_and(is_expected) {
             return;
         }
-        let all_in = !awaits || waited_ms >= view.timing.open_timeout_ms;
+        let all_in = !awaits || waited_ms >= limit_ms;
         let verdict = election::decide(view.state, fence, &reports, all_in);
         if !left_out.is_empty() && !matches!(verdict, ElectionOutcome::Elect(_)) {
             return;
@@ -380,7 +417,7 @@ impl Controller {
             _ => view.now,
         };
         self.broken = Some((epoch, since));
-        if view.now.since_ms(since) < view.timing.open_timeout_ms {
+        if view.now.since_ms(since) < view.phase_limit_ms(view.timing.open_timeout_ms) {
             return false;
         }
         self.outage = Some(since);

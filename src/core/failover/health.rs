@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::processes::{PeerRestartTracker, succeeds_master};
 use super::silence::{KeepaliveTiming, WorstDelay};
+use super::speed::RecentDuration;
 use super::timing::Timing;
 use super::watch::{MasterSilenceWatch, WatchAction};
 use crate::control::State;
@@ -57,6 +58,7 @@ pub struct PeerHealthTable {
     peers: BTreeMap<NodeId, PeerHealthRecord>,
     own_delays: WorstDelay,
     watch: MasterSilenceWatch,
+    round_trip: RecentDuration,
 }
 
 /// How a node looks to one observer.
@@ -75,6 +77,7 @@ impl PeerHealthTable {
             peers: peers.into_iter().map(fresh).collect(),
             own_delays: WorstDelay::default(),
             watch: MasterSilenceWatch::default(),
+            round_trip: RecentDuration::default(),
         }
     }
 
@@ -118,10 +121,10 @@ impl PeerHealthTable {
         let Some(peer) = self.peers.get_mut(&id) else { return };
         if pulse.asks || pulse.answers {
             let took_ms = pulse.answers.then(|| self.watch.on_answer(id, now)).flatten();
-            peer.pulses
-                .iter_mut()
-                .zip(took_ms)
-                .for_each(|(pulses, took_ms)| pulses.on_answer(took_ms, now));
+            if let Some(took_ms) = took_ms {
+                peer.pulses.iter_mut().for_each(|pulses| pulses.on_answer(took_ms, now));
+                self.round_trip.note(took_ms, now);
+            }
             return self.on_heard(id, now);
         }
         peer.pulses
@@ -129,6 +132,11 @@ impl PeerHealthTable {
             .on_pulse(pulse.after_ms.into(), now);
         peer.overdue = false;
         self.watch.on_sign(id, now);
+    }
+
+    /// How long masters have lately taken to answer this node, in milliseconds.
+    pub fn round_trip_ms(&self, now: Now) -> u64 {
+        self.round_trip.ms(now)
     }
 
     /// Records that the peer has sent something for clients.

@@ -5,6 +5,7 @@
 //! generation switch, a master's restart and the first election are one procedure: fence, collect reports from a
 //! majority, elect the greatest position. `packs` is the controller's part for packs, and `progress` says how long it
 //! waits for something. `flow` finds links that carry heartbeats but no data, and `stalls` acts on them.
+//! `speed` extends time limits for slow disks and long round trips.
 //!
 //! Safety does not depend on this module. The compare-and-set of the commands, the voters' promises and the quorum
 //! provide it.
@@ -25,6 +26,7 @@ mod progress;
 mod promote;
 mod recovered;
 pub(crate) mod silence;
+pub(crate) mod speed;
 mod stalls;
 mod timing;
 mod view;

@@ -75,7 +75,7 @@ impl ActivePackSchedule {
         let tried_ms = self.hands_over.map_or(0, |since| view.now.since_ms(since));
         let (master, _) = view.state.master()?;
         let hands_over = Settings::of(view.state).hand_over || pack.is_outvoted(master);
-        if !hands_over || tried_ms >= 3 * view.timing.straggler_ms {
+        if !hands_over || tried_ms >= 3 * view.straggler_ms() {
             return None;
         }
         let stays = view.state.maintenance().is_paused(master);
@@ -95,7 +95,7 @@ impl ActivePackSchedule {
     /// Whether the node has made progress within `straggler_ms`. Also true if it has not had its turn yet.
     fn makes_progress(&self, view: &ControllerView<'_>, node: NodeId) -> bool {
         let stands =
-            |turn: &NodeBuildProgress| view.now.since_ms(turn.since) >= view.timing.straggler_ms;
+            |turn: &NodeBuildProgress| view.now.since_ms(turn.since) >= view.straggler_ms();
         !self.turns.get(&node).is_some_and(stands)
     }
 }
@@ -167,7 +167,7 @@ impl Controller {
             return None;
         }
         let since = *self.packs.running.nobody_left.get_or_insert(view.now);
-        if view.now.since_ms(since) < view.timing.straggler_ms {
+        if view.now.since_ms(since) < view.straggler_ms() {
             return None;
         }
         let causes = others.iter().map(|&id| match failure(view, pack, id) {
@@ -194,7 +194,7 @@ impl Controller {
             return None;
         }
         let since = *running.no_transfer_target.get_or_insert(view.now);
-        (view.now.since_ms(since) >= view.timing.straggler_ms).then(|| {
+        (view.now.since_ms(since) >= view.straggler_ms()).then(|| {
             let who = name(view, master);
             format!("{who} is master and built another base than the others, and no node can take over from it")
         })
@@ -234,7 +234,7 @@ impl Controller {
         };
         let late: Vec<NodeId> = voters.iter().copied().filter(|id| !done(id)).collect();
         let goes_on = late.iter().any(|id| self.packs.running.makes_progress(view, *id));
-        let patience_ms = if goes_on { BUILDER_PATIENCE_MS } else { view.timing.straggler_ms };
+        let patience_ms = if goes_on { BUILDER_PATIENCE_MS } else { view.straggler_ms() };
         if !late.is_empty() && waited_ms < patience_ms {
             return false;
         }

@@ -52,8 +52,8 @@ impl OpeningProgress {
 
     /// Why another master must be elected; None if the elected master may continue.
     pub(super) fn stuck(&mut self, view: &ControllerView<'_>, master: NodeId) -> Option<String> {
-        let patience_ms = view.timing.open_timeout_ms;
-        let bytes_min = view.timing.opening_bytes_per_s_min * patience_ms / 1000;
+        let patience_ms = view.phase_limit_ms(view.timing.open_timeout_ms);
+        let bytes_min = view.timing.opening_bytes_per_s_min * view.timing.open_timeout_ms / 1000;
         let beat = view.beat(master).filter(|beat| beat.promised == self.epoch.0);
         let bytes = beat.map_or(0, |beat| beat.opening_moved_bytes);
         let by_clock = mutants::broken(Mutant::OpenTimeoutByClock);
@@ -180,8 +180,9 @@ impl PendingPromotion {
         let (there, now) = (distance.map_or(0, |distance| distance.there), view.now);
         let is_new = self.near.is_none();
         let near = self.near.get_or_insert(LastProgress { bytes: there, at: now });
-        let patience_ms = view.timing.promote_patience_ms;
-        let bytes_min = view.timing.opening_bytes_per_s_min * patience_ms / 1000;
+        let patience_ms = view.phase_limit_ms(view.timing.promote_patience_ms);
+        let bytes_min =
+            view.timing.opening_bytes_per_s_min * view.timing.promote_patience_ms / 1000;
         if !near.note_progress(there, bytes_min, patience_ms, now) {
             let lacks_bytes = self.lacks_bytes;
             let why = format!(

@@ -6,7 +6,8 @@ use crate::control::State;
 use crate::mutants::{self, Mutant};
 use crate::policy::patience;
 
-/// Time limits, in milliseconds unless the name says otherwise. Safety depends on none of them.
+/// Time limits, in milliseconds unless the name says otherwise. Safety depends on none of them. Those that wait for
+/// syncs and round trips are extended by the measured time of these (`speed`).
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Timing {
     /// Time between two heartbeats of a node.

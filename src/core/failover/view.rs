@@ -3,6 +3,7 @@
 use packmaster_proto::control::Beat;
 
 use super::health::{PeerHealthTable, PeerLiveness};
+use super::speed::{ClusterSpeed, Steps};
 use super::timing::Timing;
 use crate::control::State;
 use crate::policy::commit_space;
@@ -37,6 +38,19 @@ impl ControllerView<'_> {
     /// Whether the node answers at present, and has sent a heartbeat.
     pub fn is_alive(&self, id: NodeId) -> bool {
         self.peer_status(id) == PeerLiveness::Alive && self.beat(id).is_some()
+    }
+
+    /// A time limit for one phase of an election or a pack: `fixed_ms`, and the time of its syncs and round trips.
+    pub(super) fn phase_limit_ms(&self, fixed_ms: u64) -> u64 {
+        let own = (self.me, self.own_heartbeat.speed.unwrap_or_default());
+        let voters = self.state.raft_voters();
+        let speed = ClusterSpeed::of(own, &voters, self.health, self.timing.silence_ms, self.now);
+        fixed_ms + speed.ms_for(Steps::PHASE)
+    }
+
+    /// How long a pack waits for a node that makes no progress.
+    pub(super) fn straggler_ms(&self) -> u64 {
+        self.phase_limit_ms(self.timing.straggler_ms)
     }
 
     /// The number of voters that answer and are in sync.

@@ -30,6 +30,8 @@ const SILENT_DOUBLINGS_MAX: u32 = 2;
 /// A proxy is not ready if it has waited this long for data from any node, plus a millisecond for each KiB of pending
 /// commits.
 const STARVED_MS: u64 = 5000;
+/// A longer time that a node reports for a commit is not believed.
+const COMMIT_MS_MAX: u64 = 15_000;
 
 /// Chooses the node to follow among all nodes that the proxy knows.
 #[derive(Default)]
@@ -134,6 +136,8 @@ pub struct AwaitedAnswerTimes {
     /// Changes of the node since the oldest request or load was answered.
     in_vain: u32,
     extra_ms: u64,
+    /// The time that the cluster's slow disks and links may add to an answer, as its nodes report it.
+    commit_ms: u64,
     /// Since when the oldest request, the oldest load and the feed have not advanced, through whichever node.
     unchanged: [Option<(u64, Now)>; 3],
     is_starved: bool,
@@ -167,7 +171,7 @@ impl AwaitedAnswerTimes {
             *unchanged = awaited
                 .map(|id| unchanged.filter(|(before, _)| *before == id).unwrap_or((id, now)));
         }
-        let limit_ms = STARVED_MS + (pending.commit_bytes >> 10);
+        let limit_ms = STARVED_MS + (pending.commit_bytes >> 10) + self.commit_ms;
         self.is_starved =
             self.unchanged.iter().flatten().any(|(_, since)| now.since_ms(*since) >= limit_ms);
     }
@@ -190,7 +194,8 @@ impl AwaitedAnswerTimes {
             .into_iter()
             .flatten()
             .find(|(seq, _)| *seq > pending.seq);
-        let limit_ms = (NODE_STUCK_MS + self.extra_ms) << self.in_vain.min(STUCK_DOUBLINGS_MAX);
+        let limit_ms = (NODE_STUCK_MS + self.extra_ms + self.commit_ms)
+            << self.in_vain.min(STUCK_DOUBLINGS_MAX);
         [self.answer, self.record, self.feed.map(|(_, since)| since)]
             .into_iter()
             .flatten()
@@ -402,6 +407,8 @@ impl NodeSelector {
             .filter(|node| node.state().epoch == self.epoch.0)
             .map(|node| node.pong.seq)
             .max();
+        let commit_ms = self.followed.map_or(0, |at| self.all[at].pong.commit_ms);
+        self.progress.commit_ms = commit_ms.min(COMMIT_MS_MAX);
         self.progress.check_starved(pending, Seq(announced.unwrap_or(0)), now);
         if !self.is_fit(now) {
             self.progress.restart();

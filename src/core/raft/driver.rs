@@ -6,6 +6,8 @@
 //! in the meantime are merged into the next record, which is also the group commit.
 //!
 //! * A leader's messages are sent at once. Its own copy counts only after `persisted`.
+//! * So are pre-votes and answers to heartbeats, which promise nothing. If those waited for a slow disk, the leader
+//!   would find no majority in time, and resign.
 //! * All other messages wait until the record of their ready and all earlier ones are durable. A ready that changes
 //!   only the commit index needs no record for its messages: they are sent at once if no earlier ready is waiting.
 //! * Committed entries are returned when raft-rs considers them committed and they are durable here, and a leader's
@@ -22,6 +24,7 @@
 //! `raft_voters` in cluster-tests, which also shows why the commit index must be in the record of the entries that it
 //! came with.)
 
+use std::cmp::Reverse;
 use std::mem;
 
 use bytes::Bytes;
@@ -29,7 +32,9 @@ use packmaster_proto::control::{RaftHardState, RaftMessage, RaftRecord};
 use raft::eraftpb::{
     ConfChange, ConfChangeType, ConfState, Message, MessageType, Snapshot, SnapshotMetadata,
 };
-use raft::{Config, RawNode, ReadOnlyOption, Ready, SnapshotStatus, StateRole, Storage};
+use raft::{
+    Config, GetEntriesContext, RawNode, ReadOnlyOption, Ready, SnapshotStatus, StateRole, Storage,
+};
 use slog::{Logger, o};
 
 use super::convert;
@@ -383,6 +388,31 @@ impl Driver {
         }
     }
 
+    /// Whether the message is the pre-vote of a candidate that should win over this node: it has a newer log, or an
+    /// equal one and a lower id.
+    pub(crate) fn is_from_better_candidate(&self, message: &RaftMessage) -> bool {
+        let log = &self.node.raft.raft_log;
+        let theirs = (message.log_term, message.index, Reverse(message.from));
+        message.msg_type == MessageType::MsgRequestPreVote as u32
+            && message.term > self.term()
+            && theirs > (log.last_term(), log.last_index(), Reverse(self.id))
+    }
+
+    /// Stops asking for pre-votes.
+    pub(crate) fn withdraw_candidacy(&mut self) {
+        if self.node.raft.state == StateRole::PreCandidate {
+            let term = self.term();
+            self.node.raft.become_follower(term, 0);
+        }
+    }
+
+    /// The commands in the log that `poll` has not returned yet.
+    pub(crate) fn unapplied_commands(&self) -> Vec<Bytes> {
+        let log = &self.node.raft.raft_log;
+        let entries = log.entries(self.applied + 1, None, GetEntriesContext::empty(false));
+        entries.unwrap_or_default().into_iter().map(|entry| entry.data).collect()
+    }
+
     /// Hands the leadership over. Does nothing if this node is not the leader. Proposals are dropped until the transfer
     /// has succeeded or failed.
     pub fn transfer_leader(&mut self, to: NodeId) {
@@ -490,8 +520,9 @@ impl Driver {
     fn take_ready(&mut self) {
         let mut ready = self.node.ready();
         let number = ready.number();
-        let messages = ready.take_messages();
-        let held = ready.take_persisted_messages();
+        let mut messages = ready.take_messages();
+        let mut held = ready.take_persisted_messages();
+        messages.extend(held.extract_if(.., |message| promises_nothing(message)));
         let committed = ready.take_committed_entries();
         self.keep(&ready);
         self.node.advance_append_async(ready);
@@ -570,6 +601,12 @@ impl Driver {
             self.out.messages.push(convert::message_from_raft(&message));
         }
     }
+}
+
+fn promises_nothing(message: &Message) -> bool {
+    use MessageType::{MsgHeartbeatResponse, MsgRequestPreVote, MsgRequestPreVoteResponse};
+    matches!(message.msg_type, MsgHeartbeatResponse | MsgRequestPreVote | MsgRequestPreVoteResponse)
+        && !mutants::broken(Mutant::HeartbeatAwaitsDisk)
 }
 
 /// Whether the sender wants to become leader.

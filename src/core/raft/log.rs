@@ -24,6 +24,8 @@ use crate::storage::{Disk, DiskError, DiskFile, again, disk_space, reserve, whol
 const NUMBER_MAX: u64 = 1 << 62;
 /// The two copies, in the order in which they are written.
 const NAMES: [&str; 2] = ["raft-a.log", "raft-b.log"];
+/// The copies are synced one after the other.
+pub(crate) const SYNCS_PER_RECORD: u64 = NAMES.len() as u64;
 const TEMPORARY: [&str; 2] = ["raft-a.tmp", "raft-b.tmp"];
 /// The names under which damaged copies are kept when the log is created anew.
 const ASIDE: [&str; 2] = ["raft-a.lost", "raft-b.lost"];

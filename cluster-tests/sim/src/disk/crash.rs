@@ -51,6 +51,7 @@ impl Medium {
     pub fn fork(&self) -> Medium {
         let disk_state = self.lock();
         Medium(Arc::new(Mutex::new(DiskState {
+            syncs: 0,
             life: disk_state.life,
             fuse: disk_state.fuse,
             broken: disk_state.broken,

@@ -295,7 +295,7 @@ impl World {
                     } else {
                         self.rng.delay(20, 20_000)
                     };
-                    self.turn(client, after);
+                    self.turn(client, after + self.clients[client].rest_us);
                 }
             }
         }

@@ -64,7 +64,9 @@ impl World {
         if repairs > 0 {
             World::add(&mut self.sometimes, "damage repaired while running", repairs as u64);
         }
+        let syncs = self.hosts[node].medium.lock().syncs;
         let results = self.process(node).performer.perform(&*disk, tasks);
+        let syncs_us = self.syncs_us(node, syncs);
         if self.fuse_burnt(node) {
             return;
         }
@@ -72,8 +74,13 @@ impl World {
         if self.script.is_none() && self.rng.chance(150) {
             self.save_tables(node);
         }
-        let after = self.rng.delay(20, 3000) * slow;
+        let after = self.rng.delay(20, 3000) * slow + syncs_us;
         self.at(after, Event::DiskDone { node, life, results });
+    }
+
+    /// The time that a slow disk has needed for its syncs since their count was `before`.
+    fn syncs_us(&self, node: usize, before: u64) -> u64 {
+        (self.hosts[node].medium.lock().syncs - before) * self.hosts[node].sync_us
     }
 
     pub(super) fn disk_done(
@@ -99,7 +106,7 @@ impl World {
             return;
         }
         process.raft_busy = true;
-        let after = self.rng.delay(20, 3000) * slow + self.raft_lag_us;
+        let after = self.rng.delay(20, 3000) * slow;
         self.at(after, Event::RaftRun { node, life });
     }
 
@@ -109,6 +116,7 @@ impl World {
         let process = self.process(node);
         let (number, record) = process.records.pop_front().expect("a record is waiting");
         self.ledger.on_raft_write(node, &record);
+        let syncs = self.hosts[node].medium.lock().syncs;
         let result = self.process(node).raft_log.append(&record);
         // After a failed append, the content of the log on the disk is unknown.
         if result.is_ok() {
@@ -123,7 +131,7 @@ impl World {
             self.was_hurt(node, &error);
             error.to_string()
         });
-        let after = self.rng.delay(20, 500);
+        let after = self.rng.delay(20, 500) + self.syncs_us(node, syncs);
         self.at(after, Event::RaftDone { node, life, number, failed });
     }
 

@@ -51,11 +51,13 @@ impl World {
     pub(super) fn make_well(&mut self) {
         self.loss_permille = 0;
         self.twice_permille = 0;
-        (self.lag_us, self.raft_lag_us) = (0, 0);
+        (self.lag_us, self.round_trip_us) = (0, 0);
         self.late = LateMessages::default();
+        self.clients.iter_mut().for_each(|client| client.rest_us = 0);
         self.widen();
         for node in 0..self.hosts.len() {
             self.hosts[node].slow = 1;
+            self.hosts[node].sync_us = 0;
             self.hosts[node].doom = None;
             self.hosts[node].forge = 0;
             self.hosts[node].medium.lock().disarm();

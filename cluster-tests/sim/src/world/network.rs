@@ -185,7 +185,8 @@ impl World {
     }
 
     pub(super) fn fly(&mut self, flight: MessageInFlight) {
-        let delay = self.rng.delay(30, 3000) + self.rng.below(self.lag_us + 1);
+        let delay =
+            self.rng.delay(30, 3000) + self.rng.below(self.lag_us + 1) + self.round_trip_us / 2;
         let lane = lane(&flight.message, self.small_commit_max);
         let number = lane as usize;
         let now = self.now;
@@ -274,6 +275,10 @@ impl World {
         link.up = false;
         link.era += 1;
         link.held.clear();
+        if self.round_trip_us > 0 {
+            // The news of the loss, and the attempt to connect again.
+            self.link(from, to).dials_at = self.now + 3 * self.round_trip_us / 2;
+        }
         let life = self.hosts[from].life;
         if self.hosts[from].process.is_some() {
             self.dial(from, life, to);

@@ -29,10 +29,6 @@ const SLOW_COMMIT_BYTES: usize = 30_000;
 /// Length of a pause of the master, longer than the limit for silence. A pack must end within `PAUSES_MAX` pauses.
 const PAUSE_US: u64 = 700_000;
 const PAUSES_MAX: usize = 6;
-/// Times for one record of a Raft log. Two such syncs take longer than the first timeout of a Raft election.
-const SLOW_RECORD_US: [u64; 3] = [70_000, 150_000, 250_000];
-/// A failover may take this many slow records in addition to `BOUND_US`.
-const FAILOVER_RECORDS_MAX: u64 = 20;
 
 impl World {
     pub(super) fn last_hindrance(&mut self) {
@@ -55,7 +51,7 @@ impl World {
             StallScenario::LocalMaster => self.obstruct_local_master(master),
             StallScenario::SlowLine => self.slow_down(master),
             StallScenario::Pauses => self.pause_during_pack(),
-            StallScenario::SlowVotes => self.lose_leader_with_slow_logs(),
+            StallScenario::SlowFailover => self.lose_master_in_slow_world(),
         }
         self.make_well();
         self.check_liveness_with(7200);
@@ -80,16 +76,16 @@ impl World {
         );
     }
 
-    fn healthy_master(&self) -> usize {
+    pub(super) fn healthy_master(&self) -> usize {
         self.ledger.master().expect("a healthy cluster has a master")
     }
 
-    fn others_than(&self, node: usize) -> Vec<usize> {
+    pub(super) fn others_than(&self, node: usize) -> Vec<usize> {
         (0..self.hosts.len()).filter(|other| *other != node).collect()
     }
 
     /// Starts a client at each data node, and lets them work for a second.
-    fn start_writers(&mut self) -> Range<usize> {
+    pub(super) fn start_writers(&mut self) -> Range<usize> {
         let first = self.clients.len();
         for node in 0..self.options.data_nodes() {
             let mut client = Client::new(7000 + node as u64);
@@ -102,22 +98,30 @@ impl World {
         writers
     }
 
-    fn write_until(
+    pub(super) fn write_until(
         &mut self,
         writers: &Range<usize>,
         us: u64,
         done: impl Fn(&World) -> bool,
     ) -> bool {
+        // The simulator's windows and chunks hold one such commit, so a slow disk would never catch up.
+        let is_slow = matches!(self.options.hindrance, Some(StallScenario::SlowFailover));
+        let bytes = if is_slow { 0 } else { COMMIT_BYTES };
         self.until(self.now + us, |world| {
             world.clients[writers.clone()]
                 .iter_mut()
-                .for_each(|client| client.large_commit = COMMIT_BYTES);
+                .for_each(|client| client.large_commit = bytes);
             done(world)
         })
     }
 
     /// Whether the writer of each of these nodes stores two more commits in time. The first may have been in flight.
-    fn commits_within(&mut self, writers: &Range<usize>, nodes: &[usize], us: u64) -> bool {
+    pub(super) fn commits_within(
+        &mut self,
+        writers: &Range<usize>,
+        nodes: &[usize],
+        us: u64,
+    ) -> bool {
         let counts = |world: &World| {
             let clients = nodes.iter().filter_map(|node| world.clients[writers.clone()].get(*node));
             Vec::from_iter(clients.map(|client| client.commits_here))
@@ -284,31 +288,6 @@ impl World {
         }
         self.besieged = false;
         self.count("slow line tolerated");
-    }
-
-    /// Ends the Raft leader while all Raft logs are slow, and checks that the others elect a leader and a master.
-    fn lose_leader_with_slow_logs(&mut self) {
-        let leads = |world: &World, node: usize| {
-            world.hosts[node].process.is_some() && world.ledger.says(node).leads
-        };
-        let writers = self.start_writers();
-        let leader = (0..self.hosts.len()).find(|node| leads(self, *node));
-        let leader = leader.expect("a healthy cluster has a Raft leader");
-        let others = self.others_than(leader);
-        self.raft_lag_us = SLOW_RECORD_US[self.rng.index(SLOW_RECORD_US.len())];
-        let bound_us = BOUND_US + FAILOVER_RECORDS_MAX * self.raft_lag_us;
-        // Without power the port stays silent. Otherwise the others find it closed, and campaign at once.
-        let loses_power = self.rng.chance(500);
-        self.dies(leader, loses_power, 3 * bound_us);
-        let has_leader = |world: &World| others.iter().any(|node| leads(world, *node));
-        assert!(
-            self.write_until(&writers, bound_us, has_leader)
-                && self.commits_within(&writers, &others, bound_us),
-            "violated CommitsResume: no failover while a Raft record takes {} us;{}",
-            self.raft_lag_us,
-            self.ledger.describe()
-        );
-        self.count("failover with slow Raft logs");
     }
 
     /// Pauses the master whenever a pack has begun, and checks that a pack completes anyway.

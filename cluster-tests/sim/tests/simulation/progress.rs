@@ -9,7 +9,7 @@ short_and_long!(
     a_slave_whose_data_does_not_flow_is_not_in_step,
     no_election_is_held_that_would_not_help,
     a_pack_ends_although_the_master_pauses,
-    a_leader_is_elected_although_votes_are_slow,
+    a_failover_ends_although_syncs_and_round_trips_are_slow,
     obstacles_among_other_faults_lose_nothing
 );
 
@@ -59,9 +59,19 @@ fn a_pack_ends_although_the_master_pauses(length: Length) {
     length.demand(&total, &["pack cancelled by an election", "pack ends in spite of pauses"]);
 }
 
-fn a_leader_is_elected_although_votes_are_slow(length: Length) {
-    let total = length.run(2, 12, |seed| of_any_size(StallScenario::SlowVotes, seed));
-    length.demand(&total, &["failover with slow Raft logs"]);
+fn a_failover_ends_although_syncs_and_round_trips_are_slow(length: Length) {
+    let total = length.run(6, 80, |seed| Options {
+        nodes: if seed % 8 == 2 { 5 } else { 3 },
+        witness: seed % 8 == 1,
+        ..Options::with_slow_failover()
+    });
+    let wanted = [
+        "slow failover",
+        "slow failover with the Raft leader",
+        "speed changes during a failover",
+        "pack in a slow world",
+    ];
+    length.demand(&total, &wanted);
 }
 
 fn obstacles_among_other_faults_lose_nothing(length: Length) {

@@ -15,9 +15,10 @@ use serde::{Deserialize, Serialize};
 use crate::admin::{done_reply, refusal};
 use crate::control::{ApplyOutcome, Refusal};
 use crate::delays::{FORWARD_AGAIN_MS, LEADER_WAIT_MS, REQUEST_FORGOTTEN_MS, RetryTimer};
+use crate::failover::speed::Steps;
 use crate::mutants::{self, Mutant};
 use crate::node::state::members::other_disk;
-use crate::node::state::{Context, HandlerResult};
+use crate::node::state::{Context, HandlerResult, speed};
 use crate::types::{NodeId, Now};
 
 mod forwarded;
@@ -195,7 +196,9 @@ impl AdminRequestHandler {
                 {
                     open.forward(number, leader, cx)
                 }
-                None if free && waited_ms >= LEADER_WAIT_MS => {
+                None if free
+                    && waited_ms >= LEADER_WAIT_MS + speed::ms_for(Steps::RAFT_ELECTION, cx) =>
+                {
                     let why = "the nodes have no Raft leader: fewer than a majority can reach each other. Start the \
                         missing nodes; `packmaster ctl status` lists them";
                     self.tell(number, Err(Rejection::soon(why)), cx);

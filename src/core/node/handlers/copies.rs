@@ -17,9 +17,10 @@ use serde::{Deserialize, Serialize};
 use crate::admin::{done_reply, refusal};
 use crate::control::Refusal;
 use crate::delays::CONFIRM_COPY_MS;
+use crate::failover::speed::Steps;
 use crate::mutants::{self, Mutant};
 use crate::node::state::{
-    Context, FETCH_BYTES_MAX, JobPurpose, ServedFile, VisibleExtent, jobs, local_file,
+    Context, FETCH_BYTES_MAX, JobPurpose, ServedFile, VisibleExtent, jobs, local_file, speed,
 };
 use crate::pack::blocks::ReadBlockJob;
 use crate::pack::{Job, JobError, JobOutcome};
@@ -142,7 +143,9 @@ impl FileCopyServer {
         lists.retain_mut(|list| {
             let reply = if list.poll(begun, cx) {
                 listed(list.id, VisibleExtent::Committed, files, cx)
-            } else if cx.now.since_ms(list.since) >= CONFIRM_COPY_MS {
+            } else if cx.now.since_ms(list.since)
+                >= CONFIRM_COPY_MS + speed::ms_for(Steps::PHASE, cx)
+            {
                 elsewhere(list.id, list.why_open(cx))
             } else {
                 return true;

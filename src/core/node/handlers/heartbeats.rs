@@ -15,7 +15,9 @@ use crate::delays::{
     RetryTimer,
 };
 use crate::mutants::{self, Mutant};
-use crate::node::state::{Context, HandlerResult, consensus, local_file, members, peers, voter};
+use crate::node::state::{
+    Context, HandlerResult, consensus, local_file, members, peers, speed, voter,
+};
 use crate::plausible::ImplausibleNumber;
 use crate::replication::wire;
 use crate::types::{BootId, Epoch, NodeId, Now};
@@ -247,6 +249,7 @@ pub fn beat(cx: &Context) -> Beat {
         raft_commit_unstored: cx.raft.driver().is_commit_unstored(),
         views: voter::views(cx),
         flow: peers::flow_report(cx),
+        speed: speed::own(cx),
         leaving: cx.stopping.is_leaving(),
         stopped: cx.stopping.stopped().unwrap_or_default().to_owned(),
         command_level: cx.setup.command_level,

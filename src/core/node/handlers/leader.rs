@@ -38,6 +38,11 @@ impl ControllerRunner {
         for decision in self.controller.decide(&consensus::view(own, cx)) {
             carry_out(decision, cx);
         }
+        if let Some(fence) = consensus::unapplied_fence(cx) {
+            for request in self.controller.ask_early(&fence, &consensus::view(own, cx)) {
+                carry_out(request, cx);
+            }
+        }
         members::let_moved_in(cx);
         members::let_new_disk_in(own, cx);
         for command in cx.raft.take_packs_asked() {

@@ -29,6 +29,7 @@ pub mod local_file;
 pub mod members;
 pub mod peers;
 pub mod setup;
+pub mod speed;
 pub mod stop;
 pub mod time;
 pub mod voter;

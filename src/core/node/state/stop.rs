@@ -3,8 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::admin::rfc3339;
-use crate::delays::STOP_PATIENCE_MS;
-use crate::node::state::{Context, peers};
+use crate::delays::{STOP_PATIENCE_MS, STOP_PATIENCE_MS_MAX};
+use crate::failover::speed::Steps;
+use crate::node::state::{Context, peers, speed};
 use crate::policy::quorums::reports_needed;
 use crate::storage::DiskError;
 use crate::types::Now;
@@ -39,7 +40,9 @@ pub fn on_stop(cx: &mut Context) {
 /// Stops when another node is master and Raft leader, or when there is no use in waiting longer.
 pub fn poll_stop(cx: &mut Context) {
     let Some(since) = cx.stopping.leaving else { return };
-    let may_wait = others_go_on(cx) && cx.now.since_ms(since) < STOP_PATIENCE_MS;
+    let patience_ms = STOP_PATIENCE_MS + speed::ms_for(Steps::PHASE, cx);
+    let may_wait =
+        others_go_on(cx) && cx.now.since_ms(since) < patience_ms.min(STOP_PATIENCE_MS_MAX);
     let is_master = cx.control.master().is_some_and(|(master, _)| master == cx.setup.id);
     if may_wait && (is_master || !cx.control.is_open()) {
         return;

@@ -28,8 +28,9 @@ use self::silent::ProxySightings;
 use crate::admin::readiness::cut_off_ms;
 use crate::admin::shell::printable;
 use crate::delays::{LINK_SILENT_MS, NODE_SILENT_MS, PING_EVERY_MS, RetryTimer};
+use crate::failover::speed::Steps;
 use crate::mutants::{self, Mutant};
-use crate::node::state::{Action, Context, HandlerResult, bad, local_file, peers, voter};
+use crate::node::state::{Action, Context, HandlerResult, bad, local_file, peers, speed, voter};
 use crate::replication::quorum::majority;
 use crate::replication::requests::{self, ReplyEnvelope};
 use crate::shelf::UncachedReadResult;
@@ -378,6 +379,7 @@ impl ProxyConnection {
             members: if knows_members { Vec::new() } else { members.to_vec() },
             sends_busy: self.sends_busy,
             lacks_majority: lacks_majority(cx),
+            commit_ms: speed::ms_for(Steps::COMMIT, cx),
         };
         cx.out.push(Action::on_link(id, 0, Kind::Pong(pong)));
     }

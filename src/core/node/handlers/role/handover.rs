@@ -9,15 +9,16 @@
 use serde::{Deserialize, Serialize};
 
 use crate::delays::{HOLD_COMMITS_AGAIN_MS, HOLD_COMMITS_MS};
+use crate::failover::speed::Steps;
 use crate::node::handlers::role::Role;
-use crate::node::state::Context;
-use crate::types::{NodeId, Now};
+use crate::node::state::{Context, speed};
+use crate::types::NodeId;
 
 /// The master's state of a handover.
 #[derive(Default, Serialize, Deserialize)]
 pub struct HandoverCommitHold {
-    /// The slave for which commits are held, and since when.
-    hold: Option<(NodeId, Now)>,
+    /// The slave for which commits are held, and until when, in microseconds of the monotonic clock.
+    hold: Option<(NodeId, u64)>,
     said: bool,
 }
 
@@ -26,12 +27,11 @@ impl Role {
     /// pause.
     pub fn hold_commits(&mut self, transfer_target: NodeId, cx: &mut Context) {
         let now = cx.now;
+        let hold_us = (HOLD_COMMITS_MS + speed::ms_for(Steps::COMMIT, cx)) * 1000;
         let Some(master) = self.master().filter(|master| master.open) else { return };
         let hold = &mut master.handover.hold;
-        if hold
-            .is_none_or(|(_, since)| now.since_ms(since) >= HOLD_COMMITS_MS + HOLD_COMMITS_AGAIN_MS)
-        {
-            *hold = Some((transfer_target, now));
+        if hold.is_none_or(|(_, until_us)| now.mono_us >= until_us + HOLD_COMMITS_AGAIN_MS * 1000) {
+            *hold = Some((transfer_target, now.mono_us + hold_us));
             slog::info!(cx.log, "pack: commits are held, to hand over"; "to" => transfer_target.0);
         }
     }
@@ -46,7 +46,7 @@ impl Role {
     /// The slave for which commits are held at present.
     pub fn holds_for(&self, cx: &Context) -> Option<NodeId> {
         let Role::Master(master) = self else { return None };
-        let holding = |(_, since): &(NodeId, Now)| cx.now.since_ms(*since) < HOLD_COMMITS_MS;
+        let holding = |(_, until_us): &(NodeId, u64)| cx.now.mono_us < *until_us;
         master.handover.hold.filter(holding).map(|(transfer_target, _)| transfer_target)
     }
 
@@ -75,7 +75,7 @@ impl Role {
     /// When the master stops holding commits for a handover, in microseconds of the monotonic clock.
     pub fn handover_due_us(&self) -> Option<u64> {
         let Role::Master(master) = self else { return None };
-        let (_, since) = master.handover.hold.filter(|_| !master.held.is_empty())?;
-        Some(since.mono_us + HOLD_COMMITS_MS * 1000)
+        let (_, until_us) = master.handover.hold.filter(|_| !master.held.is_empty())?;
+        Some(until_us)
     }
 }

@@ -4,8 +4,9 @@
 use packmaster_proto::control::Beat;
 
 use crate::delays::SLAVE_STALLED_MS;
+use crate::failover::speed::Steps;
 use crate::node::handlers::role::Role;
-use crate::node::state::Context;
+use crate::node::state::{Context, speed};
 use crate::types::NodeId;
 
 impl Role {
@@ -43,7 +44,7 @@ impl Role {
         // After a pause of this master, its slaves briefly seem absent. Dropping one would cancel a pack.
         let patient_ms = cx.setup.timing.patient_silence_ms(&cx.control);
         let silence_ms = patient_ms.unwrap_or(cx.setup.timing.silence_ms);
-        let stalled_ms = patient_ms.unwrap_or(SLAVE_STALLED_MS);
+        let stalled_ms = patient_ms.unwrap_or(SLAVE_STALLED_MS) + speed::ms_for(Steps::COMMIT, cx);
         let is_absent = |id: &NodeId| {
             let lagging = master.lagging.get(id);
             lagging.is_some_and(|(_, since)| cx.now.since_ms(*since) >= stalled_ms)

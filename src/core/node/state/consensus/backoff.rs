@@ -1,8 +1,8 @@
-//! Gives Raft's elections more time when they fail one after the other.
+//! Keeps this node from starting a Raft election while another one may still succeed.
 //!
-//! An election needs a sync on the candidate's disk, a round trip, and a sync on a voter's disk. A new campaign makes
-//! the votes of the previous one worthless. So with a fixed timeout, slow disks or long distances would prevent every
-//! election.
+//! An election needs syncs on the candidate's disk, a round trip, and syncs on a voter's disk. A new campaign makes the
+//! votes of the previous one worthless. So a node waits for as long as those steps take in this cluster
+//! (`failover::speed`). If elections fail all the same, each one gets twice the time.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,12 +13,16 @@ use crate::types::Now;
 /// The wait is doubled at most this often: with three voters, to between 1.9 and 3.8 s.
 const DOUBLINGS_MAX: u32 = 4;
 
-/// Counts the terms that have begun since this node last knew a leader.
+/// The elections that have begun since this node last knew a leader.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct CampaignBackoff {
     term: u64,
     leaderless_terms: u32,
-    until_us: u64,
+    /// This node has let a better candidate go first in this term. It does that only once, since that candidate may be
+    /// unable to win.
+    has_given_way: bool,
+    /// When the newest election began, and the time that it gets in addition to its syncs and round trips.
+    election: Option<(Now, u64)>,
 }
 
 impl CampaignBackoff {
@@ -32,19 +36,63 @@ impl CampaignBackoff {
         term > self.term
     }
 
-    /// Notes a new term without a leader. From the second such term on, this node waits before it campaigns. The wait
-    /// grows with its `rank` among the `voters`, so that two nodes do not split the votes again and again.
+    /// Notes a new term without a leader. The wait doubles with each such term. It grows with this node's
+    /// `rank` among the `voters`, so that two nodes do not split the votes again and again.
     pub(super) fn begin(&mut self, term: u64, rank: usize, voters: usize, now: Now) {
         let failed = self.leaderless_terms;
-        (self.term, self.leaderless_terms) = (term, failed.saturating_add(1));
-        if failed > 0 && !mutants::broken(Mutant::CampaignWithoutBackoff) {
-            let wait_ms = CAMPAIGN_STEP_MS * (voters + 1 + 2 * rank) as u64;
-            self.until_us = now.mono_us + (wait_ms << failed.min(DOUBLINGS_MAX)) * 1000;
-        }
+        self.term = term;
+        self.leaderless_terms = failed.saturating_add(1);
+        self.has_given_way = false;
+        let wait_ms = if mutants::broken(Mutant::CampaignWithoutBackoff) {
+            0
+        } else {
+            (CAMPAIGN_STEP_MS * (voters + 1 + 2 * rank) as u64) << failed.min(DOUBLINGS_MAX)
+        };
+        self.election = Some((now, wait_ms));
     }
 
-    /// The node starts no campaign before this time of the monotonic clock.
-    pub(super) fn until_us(&self) -> u64 {
-        self.until_us
+    /// Lets a better candidate go first. Returns false if this node has done that in this term before.
+    pub(super) fn give_way(&mut self, now: Now) -> bool {
+        if std::mem::replace(&mut self.has_given_way, true) {
+            return false;
+        }
+        self.election = Some((now, self.election.map_or(CAMPAIGN_STEP_MS, |(_, wait_ms)| wait_ms)));
+        true
+    }
+
+    /// The node starts no campaign before this time of the monotonic clock. `steps_ms` gives the time for the syncs and
+    /// round trips of an election.
+    pub(super) fn until_us(&self, steps_ms: impl FnOnce() -> u64) -> u64 {
+        self.election.map_or(0, |(began, wait_ms)| began.mono_us + (wait_ms + steps_ms()) * 1000)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: Now = Now { mono_us: 0, wall_us: 0 };
+
+    #[test]
+    fn the_wait_doubles_up_to_a_limit_and_grows_with_the_rank() {
+        for (rank, waits_ms) in
+            [(0, [120, 240, 480, 960, 1920, 1920]), (2, [240, 480, 960, 1920, 3840, 3840])]
+        {
+            let mut backoff = CampaignBackoff::reset(0);
+            let waited_ms = [1, 2, 3, 4, 5, 6].map(|term| {
+                backoff.begin(term, rank, 3, NOW);
+                backoff.until_us(|| 1000) / 1000 - 1000
+            });
+            assert_eq!(waited_ms, waits_ms);
+        }
+        assert_eq!(CampaignBackoff::reset(6).until_us(|| 1000), 0);
+    }
+
+    #[test]
+    fn a_node_gives_way_once_in_a_term() {
+        let mut backoff = CampaignBackoff::reset(1);
+        assert!(backoff.give_way(NOW) && !backoff.give_way(NOW));
+        backoff.begin(2, 0, 3, NOW);
+        assert!(backoff.give_way(NOW));
     }
 }

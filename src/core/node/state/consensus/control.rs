@@ -1,30 +1,26 @@
-//! Drives Raft on this node: messages, campaigns, proposals, snapshots and compaction.
+//! Drives Raft on this node: messages, proposals, snapshots and compaction.
 
 use packmaster_proto::control::command::Kind as CommandKind;
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::control::{
-    Asked, Beat, Command, Member as MemberMessage, MemberUp, OddityKind, Propose, RaftMessage,
-    RaftRecord, SnapshotPlace,
+    Asked, Beat, Command, FenceCommand, Member as MemberMessage, MemberUp, OddityKind, Propose,
+    RaftMessage, RaftRecord, SnapshotPlace,
 };
 use prost::Message;
 
 use super::Consensus;
-use super::backoff::CampaignBackoff;
+use super::leadership::{give_way, leave_dead_leader};
 use crate::control::{self, ElectionPhase, INSTALL_NEWER, Refusal, Settings, State};
-use crate::delays::{
-    CAMPAIGN_STEP_MS, COMMIT_INDEX_WAIT_MS, PROPOSE_AGAIN_MS, RetryTimer, YIELD_AGAIN_MS,
-};
+use crate::delays::{COMMIT_INDEX_WAIT_MS, PROPOSE_AGAIN_MS, RetryTimer};
 use crate::failover::controller::ControllerView;
-use crate::failover::health::PeerLiveness;
+use crate::failover::speed::Steps;
 use crate::milestones::{self, DecisionMilestone, Milestone};
 use crate::mutants::{self, Mutant};
 use crate::node::state::{
-    Action, Context, HandlerResult, REMEDY, VotingEligibilityChange, bad, consensus, local_file,
-    peers, voter,
+    Action, Context, HandlerResult, REMEDY, VotingEligibilityChange, bad, consensus, speed, voter,
 };
 use crate::plausible::{ImplausibleNumber, PeerClaimKind};
-use crate::raft::{Driver, DriverError, HEARTBEAT, RaftOutput, asks_for_vote};
-use crate::replication::quorum::majority;
+use crate::raft::{Driver, DriverError, HEARTBEAT, RaftOutput, SYNCS_PER_RECORD};
 use crate::storage::DiskError;
 use crate::types::NodeId;
 
@@ -66,6 +62,7 @@ pub fn on_raft_message(from: NodeId, message: RaftMessage, cx: &mut Context) -> 
             if message.msg_type == HEARTBEAT {
                 cx.peers.claims_mut().withdraw(from, PeerClaimKind::RaftLogForgotten);
             }
+            give_way(&message, cx);
             Ok(())
         }
         Err(DriverError::Disbelieved { number, .. }) => {
@@ -96,26 +93,6 @@ fn is_replaced_by(message: &RaftMessage, cx: &Context) -> bool {
         }
         _ => false,
     })
-}
-
-/// Forgets a dead leader when a vote request arrives. A follower that has a leader ignores vote requests, and otherwise
-/// forgets the leader only when a majority is known to find its port closed. The vote request can overtake the
-/// heartbeat in which the candidate reports that. But a candidate has no leader, and this node itself finds the port
-/// closed. So the request is handled like any other. The same holds for a leader that is overdue.
-fn leave_dead_leader(message: &RaftMessage, cx: &mut Context) {
-    if !asks_for_vote(message) {
-        return;
-    }
-    let silence_ms = cx.setup.timing.silence_ms;
-    let is_dead = |id: &NodeId| {
-        cx.peers.health().peer_status(*id, silence_ms, cx.now) == PeerLiveness::Refused
-            || cx.peers.health().is_overdue(*id)
-    };
-    if cx.raft.driver.leader().filter(is_dead).is_some() {
-        cx.raft.driver.forget_leader();
-        // If the candidate's log is too old, this node must campaign itself.
-        plan_campaign(1, cx);
-    }
 }
 
 /// Handles a claim that a single message does not prove (see "Claims" in `plausible`).
@@ -190,7 +167,9 @@ pub fn on_peer_odd(peer: NodeId, kind: OddityKind, what: &str, cx: &mut Context)
 
 /// The shell has written the record with this number to the Raft log. If the write failed, the process exits.
 pub fn on_raft_done(number: u64, result: Result<(), DiskError>, cx: &mut Context) {
-    cx.raft.persist_since = None;
+    if let Some(since) = cx.raft.persist_since.take() {
+        cx.tasks.note_sync(cx.now.since_ms(since) / SYNCS_PER_RECORD, cx.now);
+    }
     match result {
         Ok(()) => cx.raft.driver.persisted(number),
         Err(error) => cx.exit(&format!("the Raft log can't be written: {error}"), true),
@@ -199,80 +178,6 @@ pub fn on_raft_done(number: u64, result: Result<(), DiskError>, cx: &mut Context
     if cx.control.members().any(|member| cx.control.is_leaving(member.id)) {
         cx.heartbeat_soon();
     }
-}
-
-/// If a majority finds the port of the Raft leader closed or the leader overdue, its process is gone or stopped. Then a
-/// new leader is elected at once, without waiting for timeouts.
-fn replace_dead_leader(cx: &mut Context) {
-    let me = cx.setup.id;
-    let voters = cx.control.raft_voters();
-    if let Some(leader) = cx.raft.driver.leader().filter(|leader| *leader != me) {
-        let silence_ms = cx.setup.timing.silence_ms;
-        let opinions = cx.peers.health().count(me, leader, &voters, silence_ms, cx.now);
-        if opinions.refused + opinions.overdue < majority(voters.len()) {
-            cx.raft.campaign_due_us = None;
-            return;
-        }
-        cx.raft.driver.forget_leader();
-        plan_campaign(0, cx);
-    } else if cx.raft.driver.is_leader() {
-        cx.raft.campaign_due_us = None;
-    }
-    if let Some(due) = cx.raft.campaign_due_us
-        && cx.now.mono_us >= due
-        && !voter::is_silent(cx)
-    {
-        cx.raft.driver.campaign();
-        let again = CAMPAIGN_STEP_MS * 1000 * (voters.len() as u64 + 1);
-        cx.raft.campaign_due_us = Some(cx.now.mono_us + again);
-    }
-}
-
-/// Postpones this node's next campaign if elections have failed.
-fn back_off(cx: &mut Context) {
-    let term = cx.raft.driver.term();
-    if cx.raft.driver.leader().is_some() {
-        cx.raft.backoff = CampaignBackoff::reset(term);
-    } else if cx.raft.backoff.is_new(term) {
-        let voters = cx.control.raft_voters();
-        let rank = voters.iter().filter(|id| **id < cx.setup.id).count();
-        cx.raft.backoff.begin(term, rank, voters.len(), cx.now);
-        let until_us = cx.raft.backoff.until_us();
-        cx.raft.campaign_due_us = cx.raft.campaign_due_us.map(|due_us| due_us.max(until_us));
-    }
-}
-
-/// Plans a campaign, at least `steps_min` steps from now. Living nodes with lower ids campaign first.
-fn plan_campaign(steps_min: u64, cx: &mut Context) {
-    let (me, silence_ms) = (cx.setup.id, cx.setup.timing.silence_ms);
-    let alive = |id: &NodeId| {
-        cx.peers.health().peer_status(*id, silence_ms, cx.now) == PeerLiveness::Alive
-            && !cx.peers.health().is_overdue(*id)
-    };
-    let others = cx.control.raft_voters().into_iter();
-    let rank = others.filter(|id| *id < me).filter(alive).count() as u64;
-    let wait_us = rank.max(steps_min) * CAMPAIGN_STEP_MS * 1000;
-    cx.raft.campaign_due_us = Some(cx.now.mono_us + wait_us);
-}
-
-/// A Raft leader whose disk hangs still sends heartbeats, so no other node replaces it. But it applies nothing, so
-/// none of its decisions takes effect. Therefore it must resign by itself.
-fn yield_leadership(cx: &mut Context) {
-    let Some(ms) = local_file::stuck_ms(cx).filter(|_| cx.raft.driver.is_leader()) else { return };
-    if !cx.raft.yielded.is_due(YIELD_AGAIN_MS, cx.now) {
-        return;
-    }
-    let silence_ms = cx.setup.timing.silence_ms;
-    let fine = |id: &NodeId| {
-        let says = cx.peers.health().beat(*id);
-        cx.peers.health().peer_status(*id, silence_ms, cx.now) == PeerLiveness::Alive
-            && says.is_some_and(|beat| beat.failing.is_empty() && beat.takes_part)
-    };
-    let others = cx.control.raft_voters().into_iter();
-    let Some(to) = others.filter(|id| *id != cx.setup.id).find(fine) else { return };
-    slog::warn!(cx.log, "the disk hangs: this node asks another one to lead Raft"; "ms" => ms, "to" => to.0);
-    cx.raft.yielded = RetryTimer::since(cx.now);
-    cx.raft.driver.transfer_leader(to);
 }
 
 /// Encodes a snapshot: the replicated state, and the Raft index and term at which it was taken.
@@ -342,9 +247,40 @@ pub fn consider(command: Command, cx: &mut Context) {
 
 /// Proposes a command. If that fails, its sender proposes it again, until the state shows the effect.
 pub fn try_propose(command: &Command, cx: &mut Context) {
+    // On a slow disk, each repetition would delay the next command by a record of the log.
+    let is_in_log = unapplied_commands(cx).any(|earlier| is_repeated_by(&earlier, command));
+    if is_in_log && !mutants::broken(Mutant::ProposalsPileUp) {
+        return;
+    }
     if let Err(error) = propose_here(command, cx) {
         slog::debug!(cx.log, "not proposed"; "why" => %error);
     }
+}
+
+fn unapplied_commands(cx: &Context) -> impl Iterator<Item = Command> {
+    cx.raft.driver.unapplied_commands().into_iter().filter_map(|bytes| Command::decode(bytes).ok())
+}
+
+/// Whether `later` asks for the same as `earlier`. The steps of an election are repeated with newer details.
+fn is_repeated_by(earlier: &Command, later: &Command) -> bool {
+    use CommandKind::{Elect, Fence, Opened};
+    let is_same_step = matches!(
+        (&earlier.kind, &later.kind),
+        (Some(Fence(_)), Some(Fence(_)))
+            | (Some(Elect(_)), Some(Elect(_)))
+            | (Some(Opened(_)), Some(Opened(_)))
+    );
+    earlier.on_epoch == later.on_epoch && (is_same_step || earlier.kind == later.kind)
+}
+
+/// The fence that is in this node's log, and will end the present epoch if Raft commits it.
+pub fn unapplied_fence(cx: &Context) -> Option<FenceCommand> {
+    unapplied_commands(cx).filter(|command| command.on_epoch == cx.control.epoch().0).find_map(
+        |command| match command.kind? {
+            CommandKind::Fence(fence) => Some(fence),
+            _ => None,
+        },
+    )
 }
 
 /// Reports what was decided since the state `before`.
@@ -523,25 +459,6 @@ pub fn known_command(index: u64, bytes: &[u8], cx: &mut Context) -> Option<Comma
     None
 }
 
-/// Counts Raft's ticks, replaces a leader whose process is gone, and resigns if this node's disk hangs.
-pub fn poll_raft_clock(cx: &mut Context) {
-    back_off(cx);
-    if cx.now.mono_us >= cx.raft.tick_due_us {
-        peers::look_for_overdue((cx.now.mono_us - cx.raft.tick_due_us) / 1000, cx);
-        peers::check_flow(cx);
-        // Without ticks this node never campaigns.
-        if !voter::is_silent(cx) && cx.now.mono_us >= cx.raft.backoff.until_us() {
-            cx.raft.driver.tick();
-        }
-        // A late tick counts as one tick, so that the time for which the process was suspended does not count towards
-        // Raft's timeouts.
-        cx.raft.tick_due_us = cx.now.mono_us + cx.setup.timing.raft_tick_ms * 1000;
-    }
-    peers::watch_master(cx);
-    replace_dead_leader(cx);
-    yield_leadership(cx);
-}
-
 /// Returns Raft's pending work. During an election, entries follow each other at once and clients wait for each one. So
 /// the commit index then gets no record of its own, which would delay them.
 pub fn poll_driver(cx: &mut Context) -> RaftOutput {
@@ -549,8 +466,11 @@ pub fn poll_driver(cx: &mut Context) -> RaftOutput {
         cx.raft.all_given = cx.now;
     }
     let elects = cx.control.phase() != ElectionPhase::None && !cx.control.is_open();
-    let is_recent = cx.now.since_ms(cx.raft.all_given) < COMMIT_INDEX_WAIT_MS;
-    cx.raft.driver.let_commit_wait(elects && is_recent && !cx.stopping.is_leaving());
+    let waits = elects
+        && !cx.stopping.is_leaving()
+        && cx.now.since_ms(cx.raft.all_given)
+            < COMMIT_INDEX_WAIT_MS + speed::ms_for(Steps::PHASE, cx);
+    cx.raft.driver.let_commit_wait(waits);
     cx.raft.driver.poll()
 }
 

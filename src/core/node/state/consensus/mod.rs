@@ -2,13 +2,14 @@
 
 mod backoff;
 mod control;
+mod leadership;
 mod proposal;
 
 use packmaster_proto::control::Command;
 use serde::{Deserialize, Serialize};
 
 use self::backoff::CampaignBackoff;
-pub use self::{control::*, proposal::*};
+pub use self::{control::*, leadership::poll_raft_clock, proposal::*};
 use crate::delays::RetryTimer;
 use crate::raft::Driver;
 use crate::types::Now;

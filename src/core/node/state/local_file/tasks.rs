@@ -7,17 +7,20 @@ use serde::{Deserialize, Serialize};
 
 use super::LocalFile;
 use crate::delays::{DISK_STUCK_MS, NOTE_SYNCED_MS};
+use crate::failover::speed::RecentDuration;
 use crate::milestones::{self, Milestone};
 use crate::mutants::{self, Mutant};
-use crate::node::state::{Context, Event};
+use crate::node::state::{Context, Event, speed};
 use crate::shelf::ParsedTx;
 use crate::storage::task::DiskTask;
 use crate::types::{Epoch, Generation, Now, Tip};
 
-/// A disk is slow if most sampled appends wait this long. The alert `PackmasterSlowDisk` has the same limit.
+/// A disk is slow if most sampled syncs take this long. The alert `PackmasterSlowDisk` has the same limit.
 const SLOW_MS: u64 = 100;
 /// Older samples say nothing about the disk.
 const SAMPLE_AGE_MS_MAX: u64 = 60_000;
+/// On a slow disk, `note_synced` takes at most one of this many syncs.
+const SYNCS_PER_NOTE: u64 = 20;
 
 /// Why a task was started.
 #[derive(Serialize, Deserialize)]
@@ -98,11 +101,12 @@ pub struct PendingDiskTasks {
     bytes: u64,
     /// When the last task ended. The next task has waited for the disk until then.
     ended: Now,
-    /// How long some of the last appends took, in milliseconds. They do not overlap, so one slow sync is in only one of
+    /// How long some of the last syncs took, in milliseconds. They do not overlap, so one slow sync is in only one of
     /// them.
     samples_ms: [u64; 5],
-    /// When the newest of the sampled appends ended.
+    /// When the newest of the sampled syncs ended.
     sampled: Now,
+    recent_sync: RecentDuration,
 }
 
 impl PendingDiskTasks {
@@ -140,17 +144,29 @@ impl PendingDiskTasks {
     pub fn end(&mut self, task: u64, now: Now, bytes_per_s_min: u64) -> Option<DiskTaskPurpose> {
         let task = self.under_way.remove(&task)?;
         self.ended = now;
-        if task.bytes > 0 && task.since.mono_us >= self.sampled.mono_us {
+        let is_one_sync = task.bytes > 0 || matches!(task.purpose, DiskTaskPurpose::Promise { .. });
+        if is_one_sync && task.since.mono_us >= self.sampled.mono_us {
             let bytes_ms = self.bytes * 1000 / bytes_per_s_min.max(1);
-            self.samples_ms.rotate_right(1);
-            self.samples_ms[0] = now.since_ms(task.since).saturating_sub(bytes_ms);
-            self.sampled = now;
+            self.note_sync(now.since_ms(task.since).saturating_sub(bytes_ms), now);
         }
         self.bytes -= task.bytes;
         Some(task.purpose)
     }
 
-    /// The median time of recent appends, if the disk is slow. Only the status uses it.
+    /// Records how long a sync has taken that ends now. The Raft log's syncs count too.
+    pub fn note_sync(&mut self, ms: u64, now: Now) {
+        self.samples_ms.rotate_right(1);
+        self.samples_ms[0] = ms;
+        self.sampled = now;
+        self.recent_sync.note(ms, now);
+    }
+
+    /// How long the last finished syncs have taken, in milliseconds.
+    pub fn sync_ms(&self, now: Now) -> u64 {
+        self.recent_sync.ms(now)
+    }
+
+    /// The median time of recent syncs, if the disk is slow. Only the status uses it.
     pub fn slow_ms(&self, now: Now) -> Option<u64> {
         let mut samples = self.samples_ms;
         samples.sort_unstable();
@@ -215,9 +231,13 @@ pub fn write_appended(offset: u64, bytes: Bytes, cx: &mut Context) {
 /// a generation is written at once, since without one the whole file would be written again.
 pub fn note_synced(cx: &mut Context) {
     let (generation, offset) = (cx.file.shelf.generation(), cx.file.durable.offset);
+    let every_ms = NOTE_SYNCED_MS.max(SYNCS_PER_NOTE * cx.tasks.sync_ms(cx.now));
+    // After an election, the note's sync would delay the commits that have waited for the new master.
     let is_enough = |noted: &LastSyncMarker| {
         noted.generation == generation
-            && (noted.offset == offset || cx.now.since_ms(noted.at) < NOTE_SYNCED_MS)
+            && (noted.offset == offset
+                || cx.now.since_ms(noted.at) < every_ms
+                || !cx.control.is_open())
     };
     // While the file is being cut back, the durable position is about to decrease.
     if cx.file.synced_noted.as_ref().is_some_and(is_enough) || cx.file.cutting {
@@ -248,7 +268,8 @@ pub fn remove(names: Vec<String>, cx: &mut Context) {
 pub fn stuck_ms(cx: &Context) -> Option<u64> {
     let log_ms = cx.raft.persist_since().map_or(0, |since| cx.now.since_ms(since));
     let late_ms = cx.tasks.late_ms(cx.now, cx.setup.timing.disk_bytes_per_s_min);
-    Some(late_ms.max(log_ms)).filter(|ms| *ms >= DISK_STUCK_MS)
+    // If most disks are that slow, another master or Raft leader would be no better.
+    Some(late_ms.max(log_ms)).filter(|ms| *ms >= DISK_STUCK_MS && *ms >= speed::disk_task_ms(cx))
 }
 
 /// Ends a task that the disk has finished or failed, and returns its purpose; None if the task is unknown.
@@ -256,7 +277,7 @@ pub fn end_task(task: u64, cx: &mut Context) -> Option<DiskTaskPurpose> {
     cx.tasks.end(task, cx.now, cx.setup.timing.disk_bytes_per_s_min)
 }
 
-/// How long appends take, if the disk is slow enough to be reported.
+/// How long syncs take, if the disk is slow enough to be reported.
 pub fn slow_disk_ms(cx: &Context) -> Option<u64> {
     cx.tasks.slow_ms(cx.now).filter(|_| cx.setup.timing.reports_times)
 }

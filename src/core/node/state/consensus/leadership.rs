@@ -1,0 +1,140 @@
+//! Decides when this node campaigns to lead Raft, and when it stops leading.
+
+use packmaster_proto::control::RaftMessage;
+
+use super::backoff::CampaignBackoff;
+use crate::delays::{CAMPAIGN_STEP_MS, RetryTimer, YIELD_AGAIN_MS};
+use crate::failover::health::PeerLiveness;
+use crate::failover::speed::Steps;
+use crate::mutants::{self, Mutant};
+use crate::node::state::{Context, local_file, peers, speed, voter};
+use crate::raft::asks_for_vote;
+use crate::replication::quorum::majority;
+use crate::types::NodeId;
+
+/// Counts Raft's ticks, replaces a leader whose process is gone, and resigns if this node's disk hangs.
+pub fn poll_raft_clock(cx: &mut Context) {
+    let waits_until_us = back_off(cx);
+    if cx.now.mono_us >= cx.raft.tick_due_us {
+        peers::look_for_overdue((cx.now.mono_us - cx.raft.tick_due_us) / 1000, cx);
+        peers::check_flow(cx);
+        // Without ticks this node never campaigns.
+        if !voter::is_silent(cx) && cx.now.mono_us >= waits_until_us {
+            cx.raft.driver.tick();
+        }
+        // A late tick counts as one tick, so that the time for which the process was suspended does not count towards
+        // Raft's timeouts.
+        cx.raft.tick_due_us = cx.now.mono_us + cx.setup.timing.raft_tick_ms * 1000;
+    }
+    peers::watch_master(cx);
+    replace_dead_leader(cx);
+    yield_leadership(cx);
+}
+
+/// Forgets a dead leader when a vote request arrives. A follower that has a leader ignores vote requests, and otherwise
+/// forgets the leader only when a majority is known to find its port closed. The vote request can overtake the
+/// heartbeat in which the candidate reports that. But a candidate has no leader, and this node itself finds the port
+/// closed. So the request is handled like any other. The same holds for a leader that is overdue.
+pub(super) fn leave_dead_leader(message: &RaftMessage, cx: &mut Context) {
+    if !asks_for_vote(message) {
+        return;
+    }
+    let silence_ms = cx.setup.timing.silence_ms;
+    let is_dead = |id: &NodeId| {
+        cx.peers.health().peer_status(*id, silence_ms, cx.now) == PeerLiveness::Refused
+            || cx.peers.health().is_overdue(*id)
+    };
+    if cx.raft.driver.leader().filter(is_dead).is_some() {
+        cx.raft.driver.forget_leader();
+        // If the candidate's log is too old, this node must campaign itself.
+        plan_campaign(1, cx);
+    }
+}
+
+/// Lets a better candidate go first. Over a long distance, two nodes begin to campaign before either hears of the other,
+/// and would split the votes.
+pub(super) fn give_way(message: &RaftMessage, cx: &mut Context) {
+    if cx.raft.driver.leader().is_none()
+        && cx.raft.driver.is_from_better_candidate(message)
+        && !mutants::broken(Mutant::CandidatesCompete)
+        && cx.raft.backoff.give_way(cx.now)
+    {
+        cx.raft.driver.withdraw_candidacy();
+    }
+}
+
+/// If a majority finds the port of the Raft leader closed or the leader overdue, its process is gone or stopped. Then a
+/// new leader is elected at once, without waiting for timeouts.
+fn replace_dead_leader(cx: &mut Context) {
+    let me = cx.setup.id;
+    let voters = cx.control.raft_voters();
+    if let Some(leader) = cx.raft.driver.leader().filter(|leader| *leader != me) {
+        let silence_ms = cx.setup.timing.silence_ms;
+        let opinions = cx.peers.health().count(me, leader, &voters, silence_ms, cx.now);
+        if opinions.refused + opinions.overdue < majority(voters.len()) {
+            cx.raft.campaign_due_us = None;
+            return;
+        }
+        cx.raft.driver.forget_leader();
+        plan_campaign(0, cx);
+    } else if cx.raft.driver.is_leader() {
+        cx.raft.campaign_due_us = None;
+    }
+    if let Some(due) = cx.raft.campaign_due_us
+        && cx.now.mono_us >= due
+        && !voter::is_silent(cx)
+    {
+        cx.raft.driver.campaign();
+        let again = CAMPAIGN_STEP_MS * 1000 * (voters.len() as u64 + 1);
+        cx.raft.campaign_due_us = Some(cx.now.mono_us + again);
+    }
+}
+
+/// Postpones this node's next campaign while an election may still succeed. Returns the end of that time, in
+/// microseconds of the monotonic clock.
+fn back_off(cx: &mut Context) -> u64 {
+    let term = cx.raft.driver.term();
+    if cx.raft.driver.leader().is_some() {
+        cx.raft.backoff = CampaignBackoff::reset(term);
+    } else if cx.raft.backoff.is_new(term) {
+        let voters = cx.control.raft_voters();
+        let rank = voters.iter().filter(|id| **id < cx.setup.id).count();
+        cx.raft.backoff.begin(term, rank, voters.len(), cx.now);
+    }
+    let until_us = cx.raft.backoff.until_us(|| speed::ms_for(Steps::RAFT_ELECTION, cx));
+    cx.raft.campaign_due_us = cx.raft.campaign_due_us.map(|due_us| due_us.max(until_us));
+    until_us
+}
+
+/// Plans a campaign, at least `steps_min` steps from now. Living nodes with lower ids campaign first.
+fn plan_campaign(steps_min: u64, cx: &mut Context) {
+    let (me, silence_ms) = (cx.setup.id, cx.setup.timing.silence_ms);
+    let alive = |id: &NodeId| {
+        cx.peers.health().peer_status(*id, silence_ms, cx.now) == PeerLiveness::Alive
+            && !cx.peers.health().is_overdue(*id)
+    };
+    let others = cx.control.raft_voters().into_iter();
+    let rank = others.filter(|id| *id < me).filter(alive).count() as u64;
+    let wait_us = rank.max(steps_min) * CAMPAIGN_STEP_MS * 1000;
+    cx.raft.campaign_due_us = Some(cx.now.mono_us + wait_us);
+}
+
+/// A Raft leader whose disk hangs still sends heartbeats, so no other node replaces it. But it applies nothing, so
+/// none of its decisions takes effect. Therefore it must resign by itself.
+fn yield_leadership(cx: &mut Context) {
+    let Some(ms) = local_file::stuck_ms(cx).filter(|_| cx.raft.driver.is_leader()) else { return };
+    if !cx.raft.yielded.is_due(YIELD_AGAIN_MS, cx.now) {
+        return;
+    }
+    let silence_ms = cx.setup.timing.silence_ms;
+    let fine = |id: &NodeId| {
+        let says = cx.peers.health().beat(*id);
+        cx.peers.health().peer_status(*id, silence_ms, cx.now) == PeerLiveness::Alive
+            && says.is_some_and(|beat| beat.failing.is_empty() && beat.takes_part)
+    };
+    let others = cx.control.raft_voters().into_iter();
+    let Some(to) = others.filter(|id| *id != cx.setup.id).find(fine) else { return };
+    slog::warn!(cx.log, "the disk hangs: this node asks another one to lead Raft"; "ms" => ms, "to" => to.0);
+    cx.raft.yielded = RetryTimer::since(cx.now);
+    cx.raft.driver.transfer_leader(to);
+}
