@@ -67,14 +67,15 @@ fn a_frozen_master_acknowledges_nothing() {
     cluster.finish();
 }
 
-/// Regression: each campaign was replaced by the next one before its votes had been synced.
+/// Regression: each campaign was replaced by the next one before its votes had been synced. And a new leader resigned,
+/// because the answers to its heartbeats waited for the disks.
 #[test]
 fn nodes_with_slow_disks_replace_their_raft_leader() {
     let mut cluster = Builder::default().slow_disks().start();
     let leader =
         cluster.wait_for("a Raft leader", 20, |cluster| cluster.try_status().ok()?.raft_leader);
     let (lost, survivor) = (cluster.index(&leader), (cluster.index(&leader) + 1) % 3);
-    cluster.nodes.iter().for_each(|node| node.slow_disk().set_ms(80));
+    cluster.nodes.iter().for_each(|node| node.slow_disk().set_ms(600));
     cluster.kill(lost);
     cluster.wait_for("another Raft leader and a master", 60, |cluster| {
         let status = cluster.try_status_of(survivor).ok()?;

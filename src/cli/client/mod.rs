@@ -26,7 +26,9 @@ use greeting::GreetingRace;
 pub(crate) use greeting::{GreetingError, greet, hello};
 use packmaster_core::admin::history::History;
 use packmaster_core::admin::model::{STARTING, Status};
+use packmaster_core::admin::problems::DISK_SLOW;
 use packmaster_core::admin::words::NodeRole;
+use packmaster_core::delays::SYNC_MS_MAX;
 use packmaster_proto::admin;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest, Outcome, RefusalCode};
@@ -43,6 +45,8 @@ const READING_MAX: Duration = Duration::from_secs(3);
 /// A request that is refused because of an election is repeated for this long, at this interval.
 const ELECTION_MAX: Duration = Duration::from_secs(3);
 const ELECTION_POLL: Duration = Duration::from_millis(100);
+/// The time for a change of master on the slowest disks that a cluster supports.
+const SLOW_CHANGE_MAX: Duration = Duration::from_millis(24 * SYNC_MS_MAX);
 
 /// The verdict in the status of a node that considers commits impossible.
 const UNAVAILABLE: &str = "unavailable";
@@ -117,6 +121,13 @@ impl Client {
 
     pub(super) fn waiting(self, timeout: Duration) -> Client {
         Client { timeout, ..self }
+    }
+
+    /// A client for a change of master, which takes many syncs. It waits longer if the status names a slow disk.
+    pub(super) fn allowing_for_disks(&self, status: &Status) -> Client {
+        let is_slow = status.problems.iter().any(|problem| problem.code == DISK_SLOW);
+        let extra = if is_slow { SLOW_CHANGE_MAX } else { Duration::ZERO };
+        self.clone().waiting(self.timeout + extra)
     }
 
     /// A client that waits no longer than this.

@@ -40,8 +40,10 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
         return Ok(done(reply));
     }
     let (started, mut answer) = (Instant::now(), None);
-    while started.elapsed() < client.timeout() {
+    let mut patience = client.timeout();
+    while started.elapsed() < patience {
         if let Ok(status) = client.status() {
+            patience = client.allowing_for_disks(&status).timeout();
             answer = drained(&status, name);
             // After the election, the slaves need a moment to follow the new master.
             if answer.is_some() && status.nodes.iter().all(|node| node.in_step || !node.answering) {

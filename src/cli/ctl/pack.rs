@@ -46,6 +46,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
         return ask(client, PackVerb::Start);
     }
     let before = client.status()?;
+    let client = &client.allowing_for_disks(&before);
     match &before.pack {
         Some(pack) => {
             errln!("a pack is already running (asked for by {}): following it", pack.asked_by)

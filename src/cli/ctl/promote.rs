@@ -44,6 +44,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     }
     let started = Instant::now();
     let before = client.status()?;
+    let client = &client.allowing_for_disks(&before);
     let reply = client.change(Verb::Promote(admin::Promote {
         node: args.node.clone(),
         dry_run: args.dry_run,

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use packmaster_core::admin::shell::printable;
+use packmaster_core::delays::SYNC_MS_MAX;
 use packmaster_proto::admin::ADMIN_BYTES_MAX;
 use packmaster_proto::entry::request::Kind;
 use packmaster_proto::entry::{NodeRequest, Reply, Request, node_request};
@@ -19,6 +20,9 @@ use crate::security::{Identity, SecurityError, explain, is_of_other_authority};
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 const ANSWER_WITHIN: Duration = Duration::from_secs(8);
+/// A node that has completed the handshake is running, but an answer may wait for its disk. The longest request stores
+/// four files with two syncs each, and may wait behind another one. The caller cannot know how long a sync takes there.
+const DISK_WITHIN: Duration = Duration::from_millis(16 * SYNC_MS_MAX);
 
 /// Why a call has failed, for callers that treat some causes differently.
 #[derive(Debug, thiserror::Error)]
@@ -67,12 +71,7 @@ pub(crate) fn call_node(
     name: Option<&str>,
     request: node_request::Kind,
 ) -> CallResult<Reply> {
-    let within = match request {
-        // To answer these, the other node must make a call of its own, or sync several files.
-        node_request::Kind::CallBack(_) | node_request::Kind::StoreCaKey(_) => ANSWER_WITHIN,
-        _ => CONNECT_WITHIN,
-    };
-    Ok(send(address, tls, name, &NodeRequest { kind: Some(request) }, within)?.0)
+    Ok(send(address, tls, name, &NodeRequest { kind: Some(request) }, CONNECT_WITHIN)?.0)
 }
 
 /// Checks that the node with this name answers at the address. It may still be starting.
@@ -87,8 +86,9 @@ fn send(
     request: &impl prost::Message,
     within: Duration,
 ) -> CallResult<(Reply, IpAddr)> {
-    let stream =
-        handshake(address, tls, name, within).map_err(|error| failure(address, &error, false))?;
+    let unsent = |error| failure(address, &error, false);
+    let stream = handshake(address, tls, name, within).map_err(unsent)?;
+    stream.sock.set_read_timeout(Some(within + DISK_WITHIN)).map_err(unsent)?;
     let (reply, own) = exchange(stream, request).map_err(|error| failure(address, &error, true))?;
     if reply.refused.is_empty() {
         return Ok((reply, own));

@@ -10,6 +10,7 @@ mod permissions;
 mod removal;
 mod right_database;
 mod serve;
+mod slow_disks;
 mod tokens;
 mod upgrade;
 mod years;

@@ -16,6 +16,7 @@ use packmaster_core::admin::shell::{printable, quoted};
 use packmaster_core::control::{MEMBERS_MAX, PROVISIONAL_ID_MIN, Role};
 use packmaster_core::datadir::founders::has_votes;
 use packmaster_core::datadir::rescue;
+use packmaster_core::delays::ROUND_TRIP_MS_MAX;
 use packmaster_core::storage::{Disk, DiskError, promise, whole};
 use packmaster_core::types::NodeId;
 use packmaster_proto::control;
@@ -44,7 +45,8 @@ use crate::security::{HandshakeError, SecurityError, TransportSecurity, explain}
 /// node's name.
 const ANNOUNCED: &str = "joining";
 const ASK_EVERY: Duration = Duration::from_millis(200);
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+/// Three round trips, for TCP, TLS and the question, and one to spare.
+const ANSWER_WITHIN: Duration = Duration::from_millis(4 * ROUND_TRIP_MS_MAX);
 
 /// Why the node at an address has not reported the members of this node's cluster.
 #[derive(Debug, thiserror::Error)]
