@@ -9,8 +9,11 @@
 //! In the modes with a writer, `dd` writes a gigabyte and syncs it, again and again. A thread measures the disk's own
 //! syncs meanwhile, and each pause is compared with the longest of those during it.
 //!
-//! The part `etcd` kills and freezes the leader of etcd, if that is on the PATH.
+//! The part `etcd` kills and freezes the leader of etcd, if that is on the PATH. The part `delays` has slow
+//! disks and a long network (`failover/delays.rs`), and runs only if it is named.
 //! The last line of the output has all figures as JSON.
+
+mod delays;
 
 use std::fs::File;
 use std::io::Write;
@@ -43,6 +46,7 @@ pub const PARTS: &[&str] = &[
     "writer",
     "writer-with-leader",
     "etcd",
+    "delays",
 ];
 /// This part measures a SIGSTOP so long after an earlier one.
 const STOP_AGAIN: &str = "stop-again";
@@ -100,6 +104,9 @@ pub fn run(options: &Options) {
     }
     if options.wants("etcd") {
         rows.extend(beside_etcd(options.rounds(ETCD_ROUNDS)));
+    }
+    if options.parts.iter().any(|part| part == "delays") {
+        rows.extend(delays::run(options));
     }
     let stages = STAGES.map(|(name, _)| name);
     let all =

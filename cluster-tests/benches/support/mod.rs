@@ -44,6 +44,12 @@ pub struct Options {
     /// backup, files: size of the largest file, in megabytes
     #[arg(long)]
     pub mb: Option<u64>,
+    /// failover delays: how much longer each sync takes
+    #[arg(long)]
+    pub sync_ms: Option<u32>,
+    /// failover delays: the round trip between any two hosts
+    #[arg(long)]
+    pub round_trip_ms: Option<u32>,
     /// pack_cluster: no second pack while a slave is down
     #[arg(long)]
     pub once: bool,

@@ -15,7 +15,7 @@ pub const CLIENTS: usize = 4;
 /// Clients commit for this time before the fault.
 const BEFORE: Duration = Duration::from_millis(100);
 /// The same before SIGSTOP. The nodes shorten their limit for silence only when they have measured each other for 10 s.
-const BEFORE_STOP: Duration = Duration::from_millis(10_500);
+pub const BEFORE_STOP: Duration = Duration::from_millis(10_500);
 /// The bench watches commits for at least this time after the fault, or after `ctl promote` has ended.
 const AFTER: Duration = Duration::from_millis(50);
 const GIVE_UP_S: f64 = 20.0;
@@ -101,7 +101,7 @@ pub fn round(cluster: &mut Cluster, mode: Mode) -> Round {
 
 /// Promotes a node if necessary, so that master and Raft leader are the same or different nodes, as the mode requires.
 /// Returns the master.
-fn prepare(cluster: &Cluster, mode: Mode) -> usize {
+pub fn prepare(cluster: &Cluster, mode: Mode) -> usize {
     let status = cluster.wait_healthy();
     let master = cluster.index(status.master.as_deref().expect("a master"));
     let leader = cluster.index(status.raft_leader.as_deref().expect("a Raft leader"));

@@ -35,14 +35,22 @@ impl Marks {
         Marks(logs.iter().flat_map(|log| log.lines()).filter_map(mark).collect())
     }
 
+    /// When a master has first begun to serve after the fault, in milliseconds.
+    pub fn serves_after_ms(&self, fault: SystemTime) -> Option<f64> {
+        self.first_after_ms(STAGES.len() - 2, fault)
+    }
+
+    fn first_after_ms(&self, stage: usize, fault: SystemTime) -> Option<f64> {
+        let fault_s = fault.duration_since(UNIX_EPOCH).ok()?.as_secs_f64();
+        let marks = self.0.iter().filter(|(of, _)| *of == stage);
+        marks.map(|(_, at)| (at - fault_s).rem_euclid(DAY_S) * 1e3).min_by(f64::total_cmp)
+    }
+
     /// A stage ends with the first node that logs its end. None if a line is missing.
     pub fn ends(&self, blow: SystemTime, pause_ms: f64) -> Option<Ends> {
-        let blow_s = blow.duration_since(UNIX_EPOCH).ok()?.as_secs_f64();
         let mut ends = [pause_ms; STAGES.len()];
         for (stage, end) in ends.iter_mut().enumerate().take(STAGES.len() - 1) {
-            let marks = self.0.iter().filter(|(of, _)| *of == stage);
-            let after_ms = marks.map(|(_, at)| (at - blow_s).rem_euclid(DAY_S) * 1e3);
-            *end = after_ms.min_by(f64::total_cmp).filter(|ms| *ms <= pause_ms)?;
+            *end = self.first_after_ms(stage, blow).filter(|ms| *ms <= pause_ms)?;
         }
         Some(ends)
     }
