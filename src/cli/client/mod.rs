@@ -123,7 +123,7 @@ impl Client {
         Client { timeout, ..self }
     }
 
-    /// A client for a change of master, which takes many syncs. It waits longer if the status names a slow disk.
+    /// A client for a change that takes many syncs, such as a promote. It waits longer if the status names a slow disk.
     pub(super) fn allowing_for_disks(&self, status: &Status) -> Client {
         let is_slow = status.problems.iter().any(|problem| problem.code == DISK_SLOW);
         let extra = if is_slow { SLOW_CHANGE_MAX } else { Duration::ZERO };

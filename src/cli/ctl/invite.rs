@@ -16,6 +16,9 @@ use serde_json::{Value, json};
 use super::CtlOutput;
 use crate::client::{Client, Failure, refused};
 
+/// The status only shows whether disks are slow, so an order does not wait long for it.
+const STATUS_WITHIN: Duration = Duration::from_secs(1);
+
 #[derive(Debug, clap::Args)]
 #[group(skip)]
 #[command(group = clap::ArgGroup::new("what"), after_help = "\
@@ -94,6 +97,9 @@ pub(super) fn order(client: &Client, kind: Kind) -> Result<Value, Failure> {
 }
 
 pub(super) fn send(client: &Client, order: Order) -> Result<Value, Failure> {
+    let status = client.within(STATUS_WITHIN).status();
+    let client =
+        status.map_or_else(|_| client.clone(), |status| client.allowing_for_disks(&status));
     let reply = client.change(Verb::Enrol(order))?;
     serde_json::from_slice(&reply.json).map_err(refused)
 }

@@ -117,11 +117,7 @@ impl PendingDiskTasks {
     /// How long the disk has been working on the oldest task, minus the time that a slow disk needs for all the bytes
     /// it was given.
     pub fn late_ms(&self, now: Now, bytes_per_s_min: u64) -> u64 {
-        let bytes_ms = if mutants::broken(Mutant::DiskStuckByClock) {
-            0
-        } else {
-            self.bytes * 1000 / bytes_per_s_min.max(1)
-        };
+        let bytes_ms = self.bytes * 1000 / bytes_per_s_min.max(1);
         let Some((_, oldest)) = self.under_way.first_key_value() else { return 0 };
         let took_ms = now.since_ms(oldest.since).min(now.since_ms(self.ended));
         took_ms.saturating_sub(bytes_ms)
@@ -267,7 +263,11 @@ pub fn remove(names: Vec<String>, cx: &mut Context) {
 /// How long the disk or the Raft log has been late with a task, if that is long enough to count as stuck.
 pub fn stuck_ms(cx: &Context) -> Option<u64> {
     let log_ms = cx.raft.persist_since().map_or(0, |since| cx.now.since_ms(since));
-    let late_ms = cx.tasks.late_ms(cx.now, cx.setup.timing.disk_bytes_per_s_min);
+    let mut bytes_per_s_min = cx.setup.timing.disk_bytes_per_s_min;
+    if mutants::broken(Mutant::DiskStuckByClock) {
+        bytes_per_s_min = u64::MAX;
+    }
+    let late_ms = cx.tasks.late_ms(cx.now, bytes_per_s_min);
     // If most disks are that slow, another master or Raft leader would be no better.
     Some(late_ms.max(log_ms)).filter(|ms| *ms >= DISK_STUCK_MS && *ms >= speed::disk_task_ms(cx))
 }
