@@ -203,6 +203,25 @@ def unfit_hosts_are_refused(site):
     assert root(host, 'ls /srv') == 'shared\n'
 
 
+def wrong_directory_creates_nothing(site):
+    refusal = fails(site.db1, 'sudo packmaster serve --file shop.durus --port 2972 --service')
+    assert 'a service of this host has a database shop' in refusal
+    succeeds(site.db1, 'test ! -e shop.packmaster')
+
+
+def removed_service_returns(site):
+    succeeds(site.db2, advice_in(succeeds(site.db2, 'sudo packmaster service --remove')))
+    site.wait_healthy()
+    succeeds(site.db2, 'sudo packmaster service --remove && sudo packmaster service')
+    site.wait_healthy()
+
+
+def second_installation_is_named(site):
+    succeeds(site.db2, install_command('.tgz'))
+    assert 'upgrades of the package' in succeeds(site.db2, 'sudo packmaster service')
+    assert 'takes precedence' in succeeds(site.db2, 'sudo dpkg --install packmaster_*.deb')
+
+
 def certificates_below_home_are_visible(site):
     host = site.db3
     succeeds(host, """chmod 755 . && packmaster cert init shop && packmaster cert node n3 --host db3
@@ -294,11 +313,14 @@ def main():
                     archive_is_shared_and_private(site)
                     site.survives_the_first_host()
                     refusals_print_a_command_that_works(site)
-        with site_for('mistakes', [deb]) as site:
+        with site_for('mistakes', [deb, tarball]) as site:
             site.run_commands(thirteen_commands())
             archive_mistakes_are_named_at_once(site)
             unfit_hosts_are_refused(site)
+            wrong_directory_creates_nothing(site)
+            removed_service_returns(site)
             certificates_below_home_are_visible(site)
+            second_installation_is_named(site)
         with site_for('an upgrade from the wheel of the previous release', [deb]) as site:
             upgrade_from_the_wheel(site)
         with site_for('the RPM', [rpm], packages=f'{PACKAGES},rpm') as site:

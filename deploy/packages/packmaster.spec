@@ -43,6 +43,10 @@ systemd-tmpfiles --create packmaster.conf
 if [ "$1" = 1 ]; then
     echo "packmaster: nothing was started. The next steps are in /usr/share/doc/packmaster/guides/install.md"
 fi
+if [ -e /usr/local/bin/packmaster ]; then
+    echo "packmaster: warning: /usr/local/bin/packmaster takes precedence over this package, also after a restart."
+    echo "  To change to the package, see 'The tarball' in /usr/share/doc/packmaster/guides/debian.md"
+fi
 [ -d /run/systemd/system ] || exit 0
 systemctl daemon-reload || :
 if [ "$(systemctl show --value --property=MainPID packmaster.service)" -gt 0 ]; then

@@ -14,6 +14,7 @@ use packmaster_server::enrolment::home::EnrolmentDirectory;
 use super::{Client, units};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
+const PACKAGED_DIRECTORIES: [&str; 2] = ["/var/lib/packmaster", "/var/lib/packmaster-proxy"];
 
 /// A node that runs, and answers this user.
 pub(crate) struct RunningNode {
@@ -45,7 +46,7 @@ pub(crate) fn running_in(home: &EnrolmentDirectory) -> Option<RunningNode> {
 }
 
 /// The node and proxy directories that `fits` accepts. They are looked for in the working directory, or else among the
-/// running processes and systemd units.
+/// running processes and systemd units, or else where the packages have them.
 pub(crate) fn homes(fits: impl Fn(&EnrolmentDirectory) -> bool) -> Vec<EnrolmentDirectory> {
     let entries = std::fs::read_dir(".").into_iter().flatten().flatten().map(|entry| entry.path());
     let near = entries.chain([".".into()]).filter_map(|path| EnrolmentDirectory::new(&path).ok());
@@ -57,6 +58,10 @@ pub(crate) fn homes(fits: impl Fn(&EnrolmentDirectory) -> bool) -> Vec<Enrolment
                 found.push(home);
             }
         }
+    }
+    if found.is_empty() {
+        let packaged = PACKAGED_DIRECTORIES.map(|path| EnrolmentDirectory::new(Path::new(path)));
+        found.extend(packaged.into_iter().flatten().filter(|home| home.has_note() && fits(home)));
     }
     found
 }

@@ -9,6 +9,7 @@
 //! ```
 
 use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -129,12 +130,14 @@ impl EnrolmentDirectory {
         match paths.iter().find(|path| is_denied(path)) {
             Some(path) => {
                 sudo::note_needs_owner_of(&self.0);
-                refuse(format!(
-                    "cannot read {}: permission denied. Run this command as the owner of {}, or correct the owner and \
-                     the mode with chown and chmod",
-                    path.display(),
-                    self.0.display()
-                ))
+                let owner = self.0.metadata().map(|directory| directory.uid());
+                let advice =
+                    if owner.is_ok_and(|owner| owner == rustix::process::geteuid().as_raw()) {
+                        "Correct its owner and its mode with chown and chmod".to_owned()
+                    } else {
+                        format!("Run this command as the owner of {}", self.0.display())
+                    };
+                refuse(format!("cannot read {}: permission denied. {advice}", path.display()))
             }
             None => Ok(()),
         }

@@ -23,7 +23,7 @@ use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::node::datadir::creation_mark;
 use packmaster_server::node::datadir::import_mark::earlier_imports;
-use packmaster_server::system::with_suffix;
+use packmaster_server::system::{user_name, with_suffix};
 use packmaster_server::{errln, outln};
 
 use super::leftovers::Leftovers;
@@ -105,6 +105,7 @@ fn leave(args: &Args) -> Result<()> {
     let described = write(&home.path().join(CURRENT), &file)?;
     // The stock server will run as the user who ran it before, or else as the node's user.
     let imported = home.note()?.original.and_then(|original| original.path.metadata().ok());
+    let has_stock_owner = imported.is_some();
     let owner = imported.map_or_else(|| home.path().metadata(), Ok)?;
     if rustix::process::geteuid().is_root() {
         std::os::unix::fs::chown(&file, Some(owner.uid()), Some(owner.gid()))?;
@@ -125,6 +126,13 @@ fn leave(args: &Args) -> Result<()> {
         file.display(),
         word(&file)
     );
+    if !has_stock_owner {
+        outln!(
+            "The file belongs to the user {}. If the stock server runs as another user: sudo chown USER {}",
+            user_name(file.metadata()?.uid()),
+            word(&file)
+        );
+    }
     print_leftovers(&home, leftovers);
     Leftovers::forget(&home);
     Ok(())

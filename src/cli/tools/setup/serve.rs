@@ -9,7 +9,7 @@ use packmaster_core::datadir::rescue::known_state;
 use packmaster_core::parse;
 use packmaster_core::storage::task::CURRENT;
 use packmaster_server::config::single::{self, SingleNodeArgs};
-use packmaster_server::config::{Config, OneOrMore, RawConfig, host_and_port};
+use packmaster_server::config::{Config, DurusAddress, OneOrMore, RawConfig, host_and_port};
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::original::ImportedFileStamp;
@@ -29,7 +29,7 @@ use super::{
     has_database, imported, missing_directories, refuse_if_removed, remove_unused, service, word,
     write_node,
 };
-use crate::client::{here, process};
+use crate::client::{here, process, units};
 use crate::tools::place;
 use crate::tools::shelf::{past, serve, verify};
 
@@ -219,6 +219,7 @@ fn check_new_database(
     imported::check_earlier(file, Some(home), args.names_directory)?;
     config.import.iter().try_for_each(|file| check_kind(file))?;
     check_service(home, args.service)?;
+    check_no_service_has_it(&config, home)?;
     empty::check_markers(file, home, args.names_directory)?;
     // A node that still has the certificate of a member can check the others itself.
     let can_check_members = home.configuration().exists() && !home.note()?.is_private;
@@ -229,6 +230,37 @@ fn check_new_database(
     choose_ports(&args.single, &mut chosen, home, false);
     let peer = chosen.member.first().and_then(|member| host_and_port(&member.peer));
     peer.map_or(Ok(()), |(_, port)| empty::check_former_members(port, home))
+}
+
+/// Refuses a second database with the name and the port of a service, as `serve` in a wrong directory would create it.
+fn check_no_service_has_it(new: &Config, home: &EnrolmentDirectory) -> Result<()> {
+    let port = |address: &DurusAddress| match address {
+        DurusAddress::Tcp(address) => host_and_port(address).map(|(_, port)| port),
+        _ => None,
+    };
+    let is_taken_by = |other: &Config| {
+        other.listen.durus.iter().any(|theirs| {
+            let is_same = |ours: &DurusAddress| {
+                ours == theirs || port(ours).is_some() && port(ours) == port(theirs)
+            };
+            new.listen.durus.iter().any(is_same)
+        })
+    };
+    for unit in units::installed().into_iter().filter(|unit| !unit.home.is_same(home)) {
+        let Some(other) = unit.home.read_node().ok().and_then(|raw| raw.check().ok()) else {
+            continue;
+        };
+        ensure!(
+            other.cluster != new.cluster || !is_taken_by(&other),
+            "no new database is created in {}, because a service of this host has a database {} on that port, in {}. \
+             To see it: {}\nFor a second database, choose another port with --port.",
+            home.path().display(),
+            new.cluster,
+            unit.home.path().display(),
+            unit.command("status")
+        );
+    }
+    Ok(())
 }
 
 /// Writes the node's certificate and configuration, after all checks of the options. Returns whether the node's next

@@ -237,18 +237,19 @@ pub(super) fn check_directory(home: &EnrolmentDirectory) -> Result<()> {
 }
 
 pub(super) fn check_installer(unit: &SystemdUnit) -> Result<()> {
-    let installer = match &unit.user {
-        Some(user) if unit.is_foreign() => user,
+    let file = unit.file.display();
+    match &unit.user {
+        Some(user) if unit.is_foreign() => bail!(
+            "{file} was already installed by {user}: run this command as {user}. For a service of the system instead, \
+             first run this as {user}: {}",
+            unit.removal_command()
+        ),
         None if !geteuid().is_root() => {
             sudo::note_needs_root();
-            "root"
+            bail!("{file} was already installed by root: run this command as root")
         }
-        _ => return Ok(()),
-    };
-    bail!(
-        "{} was already installed by {installer}: run this command as {installer}",
-        unit.file.display()
-    )
+        _ => Ok(()),
+    }
 }
 
 /// Writes and enables the unit. With `chooses_user`, a directory of root may be given to another user.
@@ -258,6 +259,7 @@ fn write(home: &EnrolmentDirectory, chooses_user: bool) -> Result<SystemdUnitSpe
     check_installer(&unit)?;
     if unit.is_packaged() {
         user::create_packaged_users()?;
+        place::warn_if_installed_twice();
     }
     let mut user = user::present_user(home)?;
     if chooses_user {
@@ -366,7 +368,16 @@ fn remove(given: Option<&Path>) -> Result<()> {
         unit.removal_command()
     );
     remove_unit(&unit)?;
-    outln!("{} is stopped and removed. {} stays as it is.", unit.name, home.path().display());
+    outln!("{} is stopped and removed.", unit.name);
+    if home.configuration().exists() {
+        let sudo = if unit.user.is_none() { "sudo " } else { "" };
+        outln!(
+            "{} stays as it is. To make it a service again:\n  {sudo}{} service {}",
+            home.path().display(),
+            sudo::program(),
+            word(home.path())
+        );
+    }
     Ok(())
 }
 

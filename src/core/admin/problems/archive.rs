@@ -43,7 +43,8 @@ fn archive_age_s(facts: &Facts<'_>) -> f64 {
 
 pub(super) fn failing(facts: &Facts<'_>) -> Vec<Finding> {
     of_archive(facts, |archive| {
-        let text = format!("The archive has an error ({}).", archive.error.as_ref()?);
+        let place = archive.node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
+        let text = format!("The archive has an error{place} ({}).", archive.error.as_ref()?);
         let why = "shows the attempts. Check that the archive's store is reachable, has space, and accepts the keys";
         Some(Finding::new(text, archiver_log(facts, archive, why)))
     })

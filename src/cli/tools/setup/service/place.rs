@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use packmaster_server::enrolment::home::EnrolmentDirectory;
+use packmaster_server::errln;
 use packmaster_server::security::Role;
 use packmaster_server::system::user_name;
 use rustix::process::geteuid;
@@ -12,11 +13,13 @@ use sha1::{Digest, Sha1};
 
 use crate::client::units::{self, DROP_IN, SYSTEM_UNITS, SystemdUnit};
 
+const PACKAGE_PROGRAM: &str = "/usr/bin/packmaster";
+const TARBALL_PROGRAM: &str = "/usr/local/bin/packmaster";
 /// Where the Debian package, the RPM and the tarball have the program, and where they have their units.
 const PACKAGED_PLACES: [(&str, &str); 3] = [
-    ("/usr/bin/packmaster", "/usr/lib/systemd/system"),
-    ("/usr/bin/packmaster", "/lib/systemd/system"),
-    ("/usr/local/bin/packmaster", "/usr/local/lib/systemd/system"),
+    (PACKAGE_PROGRAM, "/usr/lib/systemd/system"),
+    (PACKAGE_PROGRAM, "/lib/systemd/system"),
+    (TARBALL_PROGRAM, "/usr/local/lib/systemd/system"),
 ];
 
 /// In the packages, this is the name of the unit, of its user, and of its directory in /var/lib.
@@ -34,6 +37,17 @@ fn is_packaged_with(unit: &str) -> bool {
     PACKAGED_PLACES
         .iter()
         .any(|(program, units)| own == Path::new(program) && Path::new(units).join(unit).exists())
+}
+
+/// Warns if this is the tarball's program, and a package is installed too.
+pub(super) fn warn_if_installed_twice() {
+    let is_tarball = std::env::current_exe().is_ok_and(|own| own == Path::new(TARBALL_PROGRAM));
+    if is_tarball && Path::new(PACKAGE_PROGRAM).exists() {
+        errln!(
+            "warning: the service runs {TARBALL_PROGRAM}, which upgrades of the package with {PACKAGE_PROGRAM} do not \
+             replace. To change to the package, see \"The tarball\" in guides/debian.md"
+        );
+    }
 }
 
 /// The drop-in for the packaged unit, if this is the packaged program and that unit was not configured by hand.
