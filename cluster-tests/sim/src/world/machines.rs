@@ -258,6 +258,10 @@ impl World {
         if self.options.physics.is_none() || self.script.is_some() {
             return;
         }
+        // The bound is for free lines, and the commits of clients that have left may still be on them.
+        if self.queued_us() > BEAT_US {
+            self.until(self.now + self.queued_us(), |_| false);
+        }
         let homes: Vec<usize> =
             (0..self.hosts.len()).filter(|node| self.takes_part(*node)).collect();
         let first = self.clients.len();

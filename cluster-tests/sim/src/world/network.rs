@@ -207,6 +207,12 @@ impl World {
         self.at(at - now, Event::Deliver(Box::new(flight)));
     }
 
+    /// The time until the busiest line has carried what is queued on it, in microseconds.
+    pub(super) fn queued_us(&self) -> u64 {
+        let free = self.links.iter().flat_map(|link| link.free);
+        free.max().unwrap_or(0).saturating_sub(self.now)
+    }
+
     /// Simulates the reports of the receiver's shell that a long message is still arriving.
     fn report_parts(&mut self, flight: &MessageInFlight, lane: Lane, takes_us: u64) {
         let MessageInFlight { from, to, to_life, era, .. } = *flight;
