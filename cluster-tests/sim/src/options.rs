@@ -411,8 +411,8 @@ impl Options {
         Options { proxies: rng.index(2), ..options }
     }
 
-    /// For the soak: a scenario for every fourth seed, obstacles for every fourth, restores for every eighth, and a slow
-    /// failover for one in 32.
+    /// For the soak: a scenario for every fourth seed, obstacles for every fourth, restores for every eighth, and a
+    /// slow failover for one in 32.
     pub fn of_long_run(seed: u64) -> Options {
         let options = match seed % 8 {
             4 if seed % 32 == 4 => return Options::with_slow_failover(),

@@ -31,7 +31,8 @@ pub(super) struct Options {
     /// Format of standard output
     #[arg(long, global = true, value_enum, default_value_t = OutputFormat::Table)]
     pub output: OutputFormat,
-    /// How long to wait for an answer, such as 10s or 1m. While disks are slow, changes of the master or of certificates get 1m more
+    /// How long to wait for an answer, such as 10s or 1m. While disks are slow, changes of the master or of
+    /// certificates get 1m more
     #[arg(long, global = true, default_value = "10s", value_parser = parse::duration)]
     timeout: Duration,
     #[command(flatten)]

@@ -51,8 +51,8 @@ pub(super) fn leave_dead_leader(message: &RaftMessage, cx: &mut Context) {
     }
 }
 
-/// Lets a better candidate go first. Over a long distance, two nodes begin to campaign before either hears of the other,
-/// and would split the votes.
+/// Lets a better candidate go first. Over a long distance, two nodes begin to campaign before either hears of the
+/// other, and would split the votes.
 pub(super) fn give_way(message: &RaftMessage, cx: &mut Context) {
     if cx.raft.driver.leader().is_none()
         && cx.raft.driver.is_from_better_candidate(message)

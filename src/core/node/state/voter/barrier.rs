@@ -2,9 +2,9 @@
 //!
 //! A node accepts nothing from epochs below its promise. It promises an epoch only after the fence of that epoch, or of
 //! the one just before it, was committed in Raft. That fence is in the Raft log before any command that this process
-//! proposes. So it proposes a barrier, and when its own state has applied it, it promises the epoch of that state. Until
-//! then it takes no part in elections of a master and acknowledges nothing. Its votes in Raft are in the Raft log, which
-//! it still has. The lost promise may be one epoch greater, but the node counts only from that next epoch on.
+//! proposes. So it proposes a barrier, and when its own state has applied it, it promises the epoch of that state.
+//! Until then it takes no part in elections of a master and acknowledges nothing. Its votes in Raft are in the Raft
+//! log, which it still has. The lost promise may be one epoch greater, but the node counts only from that epoch on.
 //!
 //! A new member has never acknowledged anything, so the promise is all that it needs.
 //!
