@@ -36,6 +36,8 @@ fn without_a_leader_a_request_waits_and_is_then_refused() {
     node.step(at(0), Input::Admin { request: 70, message }, &mut out);
     for ms in (10..2000).step_by(10) {
         node.step(at(ms), Input::Tick, &mut out);
+        // A disk that never answers would extend the wait.
+        out = testing::carry_out(&mut node, at(ms), out);
     }
     assert_eq!(replies(std::mem::take(&mut out)), []);
     node.step(at(2000), Input::Tick, &mut out);

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::LocalFile;
+use crate::control::ElectionPhase;
 use crate::delays::{DISK_STUCK_MS, NOTE_SYNCED_MS};
 use crate::failover::speed::RecentDuration;
 use crate::milestones::{self, Milestone};
@@ -21,6 +22,8 @@ const SLOW_MS: u64 = 100;
 const SAMPLE_AGE_MS_MAX: u64 = 60_000;
 /// On a slow disk, `note_synced` takes at most one of this many syncs.
 const SYNCS_PER_NOTE: u64 = 20;
+/// During an election, `note_synced` waits this long after the last note.
+const NOTE_IN_ELECTION_MS: u64 = 120_000;
 
 /// Why a task was started.
 #[derive(Serialize, Deserialize)]
@@ -227,13 +230,16 @@ pub fn write_appended(offset: u64, bytes: Bytes, cx: &mut Context) {
 /// a generation is written at once, since without one the whole file would be written again.
 pub fn note_synced(cx: &mut Context) {
     let (generation, offset) = (cx.file.shelf.generation(), cx.file.durable.offset);
-    let every_ms = NOTE_SYNCED_MS.max(SYNCS_PER_NOTE * cx.tasks.sync_ms(cx.now));
-    // After an election, the note's sync would delay the commits that have waited for the new master.
+    // During an election, the note's sync would delay the commits that wait for the new master.
+    let elects = cx.control.phase() != ElectionPhase::None && !cx.control.is_open();
+    let every_ms = if elects {
+        NOTE_IN_ELECTION_MS
+    } else {
+        NOTE_SYNCED_MS.max(SYNCS_PER_NOTE * cx.tasks.sync_ms(cx.now))
+    };
     let is_enough = |noted: &LastSyncMarker| {
         noted.generation == generation
-            && (noted.offset == offset
-                || cx.now.since_ms(noted.at) < every_ms
-                || !cx.control.is_open())
+            && (noted.offset == offset || cx.now.since_ms(noted.at) < every_ms)
     };
     // While the file is being cut back, the durable position is about to decrease.
     if cx.file.synced_noted.as_ref().is_some_and(is_enough) || cx.file.cutting {
