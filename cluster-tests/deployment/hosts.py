@@ -74,7 +74,8 @@ def image(suite, packages):
     # dpkg would sync thousands of files.
     (root / 'etc/dpkg/dpkg.cfg.d').mkdir(parents=True)
     (root / 'etc/dpkg/dpkg.cfg.d/unsafe-io').write_text('force-unsafe-io\n')
-    call('unshare', '--mount', 'debootstrap', '--variant=minbase', f'--include={packages}', suite, root, mirror())
+    # All releases use the script of sid, and debootstrap knows no names that are newer than itself.
+    call('unshare', '--mount', 'debootstrap', '--variant=minbase', f'--include={packages}', suite, root, mirror(), 'sid')
     (root / 'etc/machine-id').write_text('')
     (root / 'etc/resolv.conf').write_text('')
     (root / 'etc/hosts').write_text('127.0.0.1 localhost\n' + ''.join(f'{at} {name}\n' for name, at in ADDRESSES.items()))

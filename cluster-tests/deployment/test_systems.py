@@ -93,9 +93,9 @@ class Site:
     def __init__(self, scene, files, **image):
         self.scene, self.lan = scene, Lan(scene.home / 'hosts')
         scene.callback(self.lan.down)
-        scene.push(lambda failed, *_: failed and self.save_journals())
         self.lan.up(**image)
         self.hosts = list(self.lan.hosts.values())
+        scene.push(lambda failed, *_: failed and self.save_journals())
         *self.nodes, self.app = self.hosts
         self.db1, self.db2, self.db3 = self.nodes
         (self.lan.home / 'shared').chmod(0o755)
