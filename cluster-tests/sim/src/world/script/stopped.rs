@@ -46,11 +46,11 @@ impl World {
             let leader = (0..self.hosts.len()).find(|node| self.ledger.says(*node).leads);
             match leader {
                 Some(NEVER) => break,
-                // The other candidate is paused, so that node `NEVER` is elected. It wakes up in time to vote.
+                // The other candidate is paused, so that node `NEVER` is elected. The old leader returns to vote.
                 Some(leader) => {
                     let other = 1 - leader;
                     self.hosts[other].stalled = true;
-                    self.at(STILL_US, Event::Resume { node: other });
+                    self.at(2 * STILL_US, Event::Resume { node: other });
                     self.dies(leader, false, DOWN_US);
                 }
                 None => {}
