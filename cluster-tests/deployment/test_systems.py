@@ -72,6 +72,12 @@ def fails(host, lines):
     return done.stdout + done.stderr
 
 
+def with_whole_path(host, command):
+    """What the guide advises for the tarball where sudo does not search /usr/local, as on Debian's testing."""
+    is_hidden = as_ann(host, 'test -e /usr/local/bin/packmaster && ! sudo sh -c "command -v packmaster"').returncode == 0
+    return command.replace('sudo packmaster', 'sudo /usr/local/bin/packmaster') if is_hidden else command
+
+
 def advice_in(printed):
     """The last indented line, which is the command to run."""
     lines = re.findall(r'(?m)^  (\S.*)', printed)
@@ -119,7 +125,8 @@ class Site:
     def run_commands(self, commands, install=APT):
         token = ''
         for command, name in commands:
-            printed = succeeds(self.lan.hosts[name], command.replace(APT, install).replace('TOKEN', token))
+            host = self.lan.hosts[name]
+            printed = succeeds(host, with_whole_path(host, command).replace(APT, install).replace('TOKEN', token))
             assert 'warning' not in printed and 'note:' not in printed, f'{command}\n{printed}'
             if ' invite' in command:
                 token = re.search(r'pm1_\w+', printed)[0]
@@ -156,7 +163,8 @@ def archive_is_shared_and_private(site):
         assert root(host, 'ps -o uid= -C packmaster').split() == ['60972']
         root(host, f'runuser -u packmaster -- /usr/bin/env packmaster archive verify {ARCHIVE}')
         assert 'Permission denied' in fails(host, f'ls {ARCHIVE}')
-    wait_for('a passing check', lambda: as_ann(site.db1, 'sudo packmaster status --check').returncode == 0)
+    check = with_whole_path(site.db1, 'sudo packmaster status --check')
+    wait_for('a passing check', lambda: as_ann(site.db1, check).returncode == 0)
 
 
 def refusals_print_a_command_that_works(site):
