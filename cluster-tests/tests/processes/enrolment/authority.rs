@@ -273,8 +273,8 @@ fn long_run_a_forwarded_request_without_an_answer_has_an_unknown_outcome() {
     let second = hosts.start(1, &format!("env {} {join}", variables.join(" ")));
     second.wait_for_text("Ready: ");
     let copy = hosts.advice(0, "alone has the key");
-    // Storing the key takes four syncs or more, and the sender waits for 8 s.
-    disk.set_ms(3000);
+    // Storing the key takes four syncs or more, and the sender waits for 42 s.
+    disk.set_ms(15_000);
     let copy = copy.split_once("  #").unwrap().0;
     let printed = hosts.type_in(0, &format!("{copy} --timeout 60s 2>&1 || echo \"exit $?\""));
     assert!(
