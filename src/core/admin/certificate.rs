@@ -30,7 +30,10 @@ pub fn expiry_text(days_left: i64, authority: Option<&str>) -> String {
 
 /// The node's certificate, as the node last reported it; `None` without TLS.
 pub(super) fn certificate(view: &ClusterView, id: NodeId) -> Option<CertificateStatus> {
-    let told = view.beat(id)?.report().certificate.as_ref()?;
+    let told = match view.beat(id) {
+        Some(beat) => beat.report().certificate.as_ref()?,
+        None => view.former_certificates.get(&id)?,
+    };
     let seconds = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
     let days_left = days_left(seconds(told.expires_s), seconds(view.now_wall_us / 1_000_000));
     let given = |text: &str| Some(printable(text)).filter(|text| !text.is_empty());

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use packmaster_proto::control::{Beat, ControlState, Elect, Imported, Member};
+use packmaster_proto::control::{Beat, CertificateReport, ControlState, Elect, Imported, Member};
 
 use crate::control::Role;
 use crate::mutants::{self, Mutant};
@@ -36,6 +36,8 @@ pub struct ClusterView {
     pub believe_to_be_alone: BTreeSet<NodeId>,
     /// Members at whose address the last attempt to connect has met a certificate of another CA.
     pub other_authorities: BTreeSet<NodeId>,
+    /// The certificates that members have reported before their last restart.
+    pub former_certificates: BTreeMap<NodeId, CertificateReport>,
     /// A member that has a Raft leader knows the answering node by a different disk.
     pub own_disk_is_strange: bool,
     /// Nodes that ask to join, as they describe themselves.

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use packmaster_proto::control::{Beat, PeerView, Pulse};
+use packmaster_proto::control::{Beat, CertificateReport, PeerView, Pulse};
 use serde::{Deserialize, Serialize};
 
 use super::processes::{PeerRestartTracker, succeeds_master};
@@ -32,6 +32,8 @@ pub struct PeerHealthRecord {
     /// When anything was last received from the peer; initially the start of this process.
     pub heard: Now,
     pub beat: Option<(Beat, Now)>,
+    /// The certificate in the heartbeat of an ended process. A new disk is not heard before it is admitted.
+    pub former_certificate: Option<CertificateReport>,
     /// The greatest epoch that the peer has reported as durably promised.
     pub promised: u64,
     /// (epoch, seq): the greatest seq that the peer has durably, in the history of that epoch's master.
@@ -46,8 +48,9 @@ impl PeerHealthRecord {
     /// Drops the heartbeat of an exited process when the peer's port accepts a connection. If the port was closed
     /// before, this is a new process, and what the old process reported need not be true of it.
     fn forget_ended_process(&mut self) {
-        if let Some(refused) = self.refused {
-            self.beat.take_if(|(_, at)| at.mono_us <= refused.mono_us);
+        let Some(refused) = self.refused else { return };
+        if let Some((beat, _)) = self.beat.take_if(|(_, at)| at.mono_us <= refused.mono_us) {
+            self.former_certificate.clone_from(&beat.report().certificate);
         }
     }
 }

@@ -171,6 +171,10 @@ fn a_replaced_disk_loses_its_certificate_unless_the_new_disk_uses_it() {
             cluster.protect(2, &authority, "tls");
         }
         cluster.launch(2);
+        cluster.wait_for("the new disk to be noticed", 30, |cluster| {
+            let next = cluster.try_status().ok()?.next;
+            format!("{next:?}").contains("member replace n3").then_some(())
+        });
         let printed =
             cluster.type_line("packmaster ctl member replace n3 --wait --timeout 60s").done();
         assert_eq!(

@@ -53,7 +53,7 @@ pub(super) fn revoke(
     ))
 }
 
-/// Like `revoke`, for the old disk of `member`. `None` if there is nothing to revoke, as far as the cluster knows.
+/// Like `revoke`, for the old disk of `member`. `None` if there is nothing to revoke.
 pub(super) fn revoke_old_disk(
     client: &Client,
     member: &str,
@@ -64,7 +64,13 @@ pub(super) fn revoke_old_disk(
     if let Some(authority) = &before.authority {
         return Some(old_disk_of_own_authority(&node.name, before, authority));
     }
-    let old = node.certificate.as_ref()?.serial.as_ref()?;
+    before.nodes.iter().find_map(|node| node.certificate.as_ref())?;
+    let Some(old) = node.certificate.as_ref().and_then(|old| old.serial.as_ref()) else {
+        return Some(
+            "The certificate of the old disk is not known here, and is still valid. If the new disk has another one, \
+             revoke it by its serial number: see `packmaster cert revoke --help`.".to_owned(),
+        );
+    };
     let advice = format!(
         "run this on the host that has the CA directory (certs):\n  packmaster cert revoke {}",
         quoted(old)

@@ -67,6 +67,11 @@ fn cluster_view(own: &Beat, cx: &Context) -> ClusterView {
         if cx.peers.health().peer(id).is_some_and(|peer| !peer.unreachable) {
             view.accepting.insert(id);
         }
+        if let Some(former) =
+            cx.peers.health().peer(id).and_then(|peer| peer.former_certificate.clone())
+        {
+            view.former_certificates.insert(id, former);
+        }
         if believes_to_be_alone(id, cx) {
             view.believe_to_be_alone.insert(id);
         }
