@@ -57,6 +57,8 @@ impl StallTimeouts {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct StallDetector {
     links: BTreeMap<NodeId, LinkStallState>,
+    /// When each peer last got a probe. A node answers also while it checks no links, for example while it joins.
+    probes_sent: BTreeMap<NodeId, RetryTimer>,
     /// When the first and the last unanswered request were sent to the master.
     waiting: Option<(Now, Now)>,
 }
@@ -70,7 +72,6 @@ struct LinkStallState {
     /// For how long a probe has been awaited.
     probe_ms: Option<u64>,
     probe_arrived: RetryTimer,
-    probe_sent: RetryTimer,
     /// If the peer is the master and this node is behind it: this node's position, and for how many milliseconds that
     /// position has not changed.
     behind: Option<(ReceivedPosition, u64)>,
@@ -177,7 +178,7 @@ impl StallDetector {
 
     /// The probe for a peer that asks for one, if it is due.
     pub fn take_probe(&mut self, peer: NodeId, now: Now) -> Option<Keepalive> {
-        let is_due = self.links.get_mut(&peer)?.probe_sent.take(PROBE_EVERY_MS, now);
+        let is_due = self.probes_sent.entry(peer).or_default().take(PROBE_EVERY_MS, now);
         let padding = PROBE_PADDING[..].into();
         is_due.then_some(Keepalive { lane: Lane::Bulk.into(), padding, is_partial: false })
     }
@@ -262,6 +263,17 @@ mod tests {
             &LinkCheckInput { need: DataExpectedFromMaster::AsBefore, ..FINE }
         ));
         assert!(!fixture.is_stalled_after(100, &FINE));
+    }
+
+    /// Otherwise a node that needs long to join, or to start on a slow disk, would seem to be behind a broken network.
+    #[test]
+    fn a_node_that_checks_no_links_sends_probes_all_the_same() {
+        let mut flow = StallDetector::default();
+        let sent = [0, PROBE_EVERY_MS - 1, PROBE_EVERY_MS].map(|ms| {
+            flow.retain(|_| false);
+            flow.take_probe(PEER, Now { mono_us: 1000 * ms, wall_us: 0 }).is_some()
+        });
+        assert_eq!(sent, [true, false, true]);
     }
 
     #[test]

@@ -60,6 +60,7 @@ fn long_run_a_cluster_with_slow_disks_admits_a_host_and_obeys_its_operator() {
     let join = hosts.type_in(1, "packmaster invite");
     let third = hosts.start(2, &join);
     third.wait_for_text("has joined");
+    assert!(!third.text().contains("data does not flow"), "{}", third.text());
     hosts.type_in(0, "packmaster ctl authority --copy-to n2");
     hosts.type_in(0, "packmaster ctl promote n2");
     hosts.type_in(0, "packmaster ctl pack --wait");
