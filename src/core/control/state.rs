@@ -460,6 +460,11 @@ impl State {
         self.phase() == ElectionPhase::Elected { opened: true }
     }
 
+    /// Whether an election has begun, and its master does not serve clients yet.
+    pub(crate) fn is_electing(&self) -> bool {
+        self.phase() != ElectionPhase::None && !self.is_open()
+    }
+
     /// Seq of the newest mastership's epoch start, once it is committed; also while a newer epoch is fenced.
     pub fn opened_seq(&self) -> Option<Seq> {
         self.opened

@@ -10,7 +10,7 @@ use prost::Message;
 
 use super::Consensus;
 use super::leadership::{give_way, leave_dead_leader};
-use crate::control::{self, ElectionPhase, INSTALL_NEWER, Refusal, Settings, State};
+use crate::control::{self, INSTALL_NEWER, Refusal, Settings, State};
 use crate::delays::{COMMIT_INDEX_WAIT_MS, PROPOSE_AGAIN_MS, RetryTimer};
 use crate::failover::controller::ControllerView;
 use crate::failover::speed::Steps;
@@ -465,8 +465,7 @@ pub fn poll_driver(cx: &mut Context) -> RaftOutput {
     if !cx.raft.driver.has_unwritten() {
         cx.raft.all_given = cx.now;
     }
-    let elects = cx.control.phase() != ElectionPhase::None && !cx.control.is_open();
-    let waits = elects
+    let waits = cx.control.is_electing()
         && !cx.stopping.is_leaving()
         && cx.now.since_ms(cx.raft.all_given)
             < COMMIT_INDEX_WAIT_MS + speed::ms_for(Steps::PHASE, cx);

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::LocalFile;
-use crate::control::ElectionPhase;
 use crate::delays::{DISK_STUCK_MS, NOTE_SYNCED_MS};
 use crate::failover::speed::RecentDuration;
 use crate::milestones::{self, Milestone};
@@ -231,8 +230,7 @@ pub fn write_appended(offset: u64, bytes: Bytes, cx: &mut Context) {
 pub fn note_synced(cx: &mut Context) {
     let (generation, offset) = (cx.file.shelf.generation(), cx.file.durable.offset);
     // During an election, the note's sync would delay the commits that wait for the new master.
-    let elects = cx.control.phase() != ElectionPhase::None && !cx.control.is_open();
-    let every_ms = if elects {
+    let every_ms = if cx.control.is_electing() {
         NOTE_IN_ELECTION_MS
     } else {
         NOTE_SYNCED_MS.max(SYNCS_PER_NOTE * cx.tasks.sync_ms(cx.now))
