@@ -21,6 +21,7 @@ pub mod restore;
 pub mod saved_index;
 pub mod switch;
 pub mod syncs;
+pub mod turns;
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Debug, Display};

@@ -13,6 +13,7 @@ use packmaster_models::restore::Restore;
 use packmaster_models::saved_index::{self, SavedIndex};
 use packmaster_models::switch::Switch;
 use packmaster_models::syncs::{self, Syncs};
+use packmaster_models::turns::{self, Turns};
 use packmaster_models::{archiver, election, fall, hold, one_at_a_time, packs, restore, switch};
 
 /// Three nodes, three epochs, three transactions, two crashes.
@@ -562,4 +563,24 @@ fn larger_scopes() {
     hold("switch", Switch::new(switch::Scope { writes: 2, crashes: 2, ..PACK }));
     hold("switch, 4 epochs", Switch::new(switch::Scope { epochs: 4, ..PACK }));
     hold("election, 4 epochs", Election::new(election::Scope { epochs: 4, writes: 2, ..MUTANT }));
+}
+
+// ---- turns and snapshot reads ----
+
+#[test]
+fn turns_and_snapshots_keep_a_client_consistent() {
+    use turns::Rule::*;
+    let _guard = one_at_a_time();
+    let scope = turns::Scope { transactions: 4, failovers: 1 };
+    hold("turns", Turns::new(scope));
+    for (rule, property) in [
+        (TurnHoldsCommits, "TurnIsExact"),
+        (TailBeginsAtProxy, "StaleRead"),
+        (TailIsVerified, "StaleRead"),
+        (TailStaysInvalid, "Snapshot"),
+        (SnapshotFollowsCommit, "Snapshot"),
+        (EarlierVersionStaysInvalid, "Snapshot"),
+    ] {
+        fall("turns", Turns::new(scope).without(rule), property);
+    }
 }
