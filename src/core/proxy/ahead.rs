@@ -3,10 +3,15 @@
 //! A record lists the objects that it refers to. If a client misses one of them, the others are fetched in the same
 //! request. Sessions know nothing of that, so it changes no answer and causes no conflict.
 //!
+//! A client may load thousands of records before it uses the objects that they refer to, as `BTree.values()` does. So
+//! the references of older records go into one set, and a miss among those fetches the next oids of that set.
+//!
 //! A budget bounds the waste. Each record fetched ahead is charged to it, and a record that is then used earns the cost
 //! of several. Every miss earns a little, so that a traversal is noticed after random lookups have used the budget up.
 
 use std::collections::VecDeque;
+
+use roaring::RoaringTreemap;
 
 use crate::durus::OIDS_AT_ONCE;
 use crate::shelf;
@@ -15,8 +20,12 @@ use crate::types::Oid;
 /// Limits for the number of records whose references are remembered, and for the references of each.
 const PARENTS_MAX: usize = 64;
 const REFERENCES_MAX: usize = 128 << 10;
+/// The set of older references starts over after this many, which need at most about 8 MB.
+const OLDER_REFERENCES_MAX: usize = 4 << 20;
 /// Fetching fewer records ahead than this is not worthwhile.
 const BATCH_MIN: usize = 4;
+/// A miss looks at this many references for objects that are not cached.
+const CANDIDATES_MAX: usize = 4 * OIDS_AT_ONCE;
 
 /// The cost of one record. The unit of the budget is what one miss earns.
 const RECORD_COST: i64 = 8;
@@ -29,12 +38,20 @@ const BUDGET_MAX: i64 = 1024 * RECORD_COST;
 pub struct FetchAheadPlanner {
     /// The references of recent records, newest first. Lookups rely on the ascending order in which Durus writes them.
     parents: VecDeque<Vec<Oid>>,
+    /// The references of older records, and how many were added.
+    older: RoaringTreemap,
+    older_added: usize,
     budget: i64,
 }
 
 impl Default for FetchAheadPlanner {
     fn default() -> FetchAheadPlanner {
-        FetchAheadPlanner { parents: VecDeque::new(), budget: BUDGET_AT_FIRST }
+        FetchAheadPlanner {
+            parents: VecDeque::new(),
+            older: RoaringTreemap::new(),
+            older_added: 0,
+            budget: BUDGET_AT_FIRST,
+        }
     }
 }
 
@@ -45,9 +62,22 @@ impl FetchAheadPlanner {
         let references =
             Vec::from_iter(shelf::refs(record).into_iter().flatten().take(REFERENCES_MAX));
         if references.len() > BATCH_MIN {
-            self.parents.truncate(PARENTS_MAX - 1);
             self.parents.push_front(references);
         }
+        if self.parents.len() > PARENTS_MAX
+            && let Some(oldest) = self.parents.pop_back()
+        {
+            self.add_older(&oldest);
+        }
+    }
+
+    fn add_older(&mut self, references: &[Oid]) {
+        if self.older_added > OLDER_REFERENCES_MAX {
+            self.older.clear();
+            self.older_added = 0;
+        }
+        self.older_added += references.len();
+        self.older.extend(references.iter().map(|oid| oid.0));
     }
 
     /// Charges the budget for the size of a record that was fetched ahead.
@@ -58,19 +88,36 @@ impl FetchAheadPlanner {
     /// The objects to fetch together with `oid`.
     pub fn siblings(&mut self, oid: Oid, is_cached: impl Fn(Oid) -> bool) -> Vec<Oid> {
         let count = usize::try_from(self.budget / RECORD_COST).unwrap_or(0).min(OIDS_AT_ONCE - 1);
-        let place =
-            |(nth, parent): (usize, &Vec<Oid>)| Some((nth, parent.binary_search(&oid).ok()?));
-        let Some((nth, at)) =
-            (count >= BATCH_MIN).then(|| self.parents.iter().enumerate().find_map(place)).flatten()
-        else {
+        if count < BATCH_MIN {
             return Vec::new();
-        };
-        let parent = self.parents.remove(nth).expect("just found");
-        let others = parent[at + 1..].iter().chain(&parent[..at]).take(4 * OIDS_AT_ONCE);
-        let siblings = Vec::from_iter(others.copied().filter(|oid| !is_cached(*oid)).take(count));
-        self.parents.push_front(parent);
+        }
+        let candidates = self.of_recent_parent(oid).unwrap_or_else(|| self.of_older_parents(oid));
+        let siblings =
+            Vec::from_iter(candidates.into_iter().filter(|oid| !is_cached(*oid)).take(count));
         self.budget -= siblings.len() as i64 * RECORD_COST;
         siblings
+    }
+
+    /// The other references of a recent record that refers to `oid`, beginning after it.
+    fn of_recent_parent(&mut self, oid: Oid) -> Option<Vec<Oid>> {
+        let place =
+            |(nth, parent): (usize, &Vec<Oid>)| Some((nth, parent.binary_search(&oid).ok()?));
+        let (nth, at) = self.parents.iter().enumerate().find_map(place)?;
+        let parent = self.parents.remove(nth)?;
+        let others = parent[at + 1..].iter().chain(&parent[..at]);
+        let others = Vec::from_iter(others.copied().take(CANDIDATES_MAX));
+        self.parents.push_front(parent);
+        Some(others)
+    }
+
+    /// The references of older records that follow `oid`, if it is one of them.
+    fn of_older_parents(&self, oid: Oid) -> Vec<Oid> {
+        if !self.older.contains(oid.0) {
+            return Vec::new();
+        }
+        let mut following = self.older.iter();
+        following.advance_to(oid.0);
+        following.skip(1).take(CANDIDATES_MAX).map(Oid).collect()
     }
 }
 
@@ -99,6 +146,26 @@ mod tests {
             }
         }
         (requests, cached.len())
+    }
+
+    #[test]
+    fn objects_are_fetched_ahead_long_after_their_parents_were_loaded() {
+        let (mut ahead, mut cached, mut requests) =
+            (FetchAheadPlanner::default(), BTreeSet::new(), 0);
+        for first in (0..20_000u64).step_by(20) {
+            let references = (first..first + 20).flat_map(u64::to_be_bytes);
+            ahead.on_used(&Vec::from_iter([0; 12].into_iter().chain(references)), false);
+        }
+        for oid in (0..20_000).map(Oid) {
+            let was_ahead = cached.contains(&oid);
+            if !was_ahead {
+                requests += 1;
+                let siblings = ahead.siblings(oid, |oid| cached.contains(&oid));
+                cached.extend(siblings);
+            }
+            ahead.on_used(&[0; 12], was_ahead);
+        }
+        assert!(requests < 200, "{requests}");
     }
 
     #[test]
