@@ -11,11 +11,21 @@ use tokio::sync::watch;
 /// repaired, a new connection is faster than the increasingly rare retransmissions.
 const UNANSWERED: Duration = Duration::from_secs(5);
 
-/// Options for a client's connection: data is sent without delay. A silent client is never disconnected, as with a
-/// stock server. Every few hours the kernel checks whether the other side still exists.
+/// The kernel probes an idle client's connection after this long. NAT gateways and load balancers forget a connection
+/// after a few silent minutes.
+const CLIENT_IDLE: Duration = Duration::from_secs(60);
+/// A client whose host answers none of this many probes, one every `CLIENT_IDLE`, is disconnected.
+const CLIENT_PROBES: u32 = 120;
+
+/// Options for a client's connection: data is sent without delay. An idle client is never disconnected, as with a stock
+/// server, and its connection survives a network failure of up to two hours.
 pub fn tune_client(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    Ok(sockopt::set_socket_keepalive(stream, true)?)
+    sockopt::set_socket_keepalive(stream, true)?;
+    sockopt::set_tcp_keepidle(stream, CLIENT_IDLE)?;
+    sockopt::set_tcp_keepintvl(stream, CLIENT_IDLE)?;
+    sockopt::set_tcp_keepcnt(stream, CLIENT_PROBES)?;
+    Ok(())
 }
 
 /// Options for a connection between nodes: also notices a dead peer when nothing is sent.
@@ -57,3 +67,18 @@ impl ShutdownReceiver {
 // The names under which 0.3.0 exported these.
 #[doc(hidden)]
 pub use self::{ShutdownReceiver as StopSeen, ShutdownSender as Stop};
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_idle_client_is_probed_before_a_gateway_forgets_it() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        tune_client(&stream).unwrap();
+        assert!(sockopt::socket_keepalive(&stream).unwrap());
+        let times = [sockopt::tcp_keepidle(&stream), sockopt::tcp_keepintvl(&stream)];
+        assert_eq!(times.map(Result::unwrap), [Duration::from_secs(60); 2]);
+    }
+}
