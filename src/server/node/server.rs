@@ -55,9 +55,9 @@ use crate::telemetry::observer::Observer;
 /// Sockets need little time, and everything slow has its own thread.
 const SOCKET_THREADS: usize = 2;
 
-/// About as long as two sleeping threads need to wake each other on a small machine. `timing.busy_poll_us` overrides
-/// it.
-pub(crate) const BUSY_POLL_US: u64 = 100;
+/// About as long as a commit waits for a fast disk or a nearby node. Waking a sleeping thread instead makes commits a
+/// tenth slower. `timing.busy_poll_us` overrides it.
+pub(crate) const BUSY_POLL_US: u64 = 500;
 
 /// How long a node may take to hand over the master role and stop, when the program that started the node is gone.
 const ORPHAN_STOPS_WITHIN: Duration = Duration::from_secs(10);

@@ -173,6 +173,8 @@ impl IdleAverage {
     const COUNTS: u64 = 8;
     /// Longer pauses are capped at this, so that a single long pause among short ones changes little.
     const MAX_US: u64 = 1000;
+    /// With a longer average, about half of the pauses are long, and polling would mostly waste processor time.
+    const POLLED_US_MAX: u128 = 450;
 
     fn note(&mut self, rest: Duration) {
         let rest_us = (rest.as_micros() as u64).min(IdleAverage::MAX_US);
@@ -182,7 +184,7 @@ impl IdleAverage {
     /// Whether polling for `busy_poll` will probably find an input. The length of a pause in which the thread slept
     /// includes the time to wake it, hence the factor.
     fn end_within(&self, busy_poll: Duration) -> bool {
-        u128::from(self.usual_us) < 2 * busy_poll.as_micros()
+        u128::from(self.usual_us) < (2 * busy_poll.as_micros()).min(IdleAverage::POLLED_US_MAX)
     }
 }
 
@@ -488,6 +490,9 @@ mod tests {
         assert!(rests.end_within(busy_poll) && !rests.end_within(Duration::ZERO));
         many(&mut rests, 400);
         assert!(!rests.end_within(busy_poll));
+        assert!(rests.end_within(5 * busy_poll));
+        many(&mut rests, 600);
+        assert!(!rests.end_within(5 * busy_poll));
         many(&mut rests, 150);
         assert!(rests.end_within(busy_poll));
         // A single long pause does not end the polling.
