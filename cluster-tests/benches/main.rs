@@ -17,6 +17,7 @@ mod membership;
 mod own_archive;
 mod pack;
 mod pack_cluster;
+mod peers;
 mod proxy;
 mod recorder;
 mod requests;
@@ -32,7 +33,7 @@ use support::Options;
 /// A name, what the bench measures, its parts, and its function.
 type Bench = (&'static str, &'static str, &'static [&'static str], fn(&Options));
 
-const BENCHES: [Bench; 22] = [
+const BENCHES: [Bench; 23] = [
     ("application", "what a Python application feels", application::PARTS, application::run),
     ("archive", "a restore from a distant S3", &[], archive::run),
     ("backup", "a backup, beside cp, sync and sha1sum", &[], backup::run),
@@ -49,6 +50,7 @@ const BENCHES: [Bench; 22] = [
     ("own_archive", "a cluster's archive and its restore", own_archive::PARTS, own_archive::run),
     ("pack", "an offline pack, beside stock Durus", &[], pack::run),
     ("pack_cluster", "what clients notice of a pack", &[], pack_cluster::run),
+    ("peers", "web requests, beside stock Durus, ZEO and RelStorage", &[], peers::run),
     ("proxy", "what a proxy costs and gains", &["speed", "pauses", "clients"], proxy::run),
     ("recorder", "what the flight recorder costs", &[], recorder::run),
     ("requests", "the requests of a web application", requests::PARTS, requests::run),
