@@ -144,17 +144,18 @@ pub const REGISTER_MS_MAX: u64 = 200;
 /// A master asks Raft for oids only when it has been open for this long, unless a client needs some. The syncs of that
 /// command would delay the commits that have waited for the master.
 pub const OID_BLOCK_AFTER_MS: u64 = 10;
-/// The shortest commit reservation: a fast, nearby client has sent its data by then. The reservation of a starving
-/// client grows (`durus::attempts`).
+/// The shortest turn: a fast, nearby client has sent its data by then. The turn of a starving client grows
+/// (`durus::attempts`).
 pub const RESERVATION_MS: u64 = 30;
-/// A session that has no reservation after this long commits without one, unless its client starves.
+/// The longest commit turn. In a cluster of one node, other commits wait this long for a client's data.
+pub(crate) const COMMIT_TURN_MS_MAX: u64 = 500;
+/// A session waits at least this long for a commit turn. A delayed sync waits at most this long.
 pub const RESERVATION_WAIT_MS: u64 = 100;
 /// A client whose attempts have failed for this long starves, even if they were few.
 pub const STARVING_MS: u64 = 500;
-/// A client whose commit data arrives within this time after the answer to `C` is *prompt*. Other clients get no short
-/// reservations, since other sessions would wait for them in vain.
+/// The time that a turn allows a client between the answer to `C` and its data, beside the round trip to the master.
 pub const PROMPT_MS: u64 = 10;
-/// For this long after a conflict, sessions wait for each other's commits (`durus::commit_queue`, `durus::hints`).
+/// For this long after a conflict, sessions wait for each other's commits (`durus::contention`).
 pub const CONTENTION_MS: u64 = 2000;
 /// After a conflict, a session waits this long for the other transaction to become visible, then reads without it.
 pub const CONFLICT_SHOWN_MS: u64 = 10_000;

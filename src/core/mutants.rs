@@ -161,6 +161,10 @@ mutants! {
     ProxyTakesOldRound: "a proxy counts only answers to questions that it has sent after the sync arrived",
         "packmaster: design";
     ProxyTakesMinority: "a proxy's sync needs a majority of the voters", "packmaster: design";
+    SnapshotBeforeOwnCommit: "a client's own commit becomes its snapshot", "packmaster: design";
+    EarlierVersionNotTold: "a client that loads an earlier version is told of the change later", "packmaster: design";
+    TurnsHoldNothing: "on the only node, no commit comes between the two steps of another", "packmaster 0.4.0";
+    TurnNamesOnlyUncommitted: "a turn names all changes after the position of its session", "packmaster: design";
     LocalReadsForEver: "a proxy answers a sync alone only within max_staleness", "packmaster: design";
     LocalReadWhenStrict: "a session's first sync, and the first after a conflict, is confirmed", "packmaster: design";
     SyncNotAwaited: "a sync waits until the node shows everything that is committed", "packmaster: design";
@@ -175,9 +179,9 @@ mutants! {
         "packmaster: design";
     BaseMoved: "a commit is checked against the state that its client knew, not that in which its data arrived",
         "packmaster: design";
-    StarvingNotReserved: "a client that fails again and again gets a reservation from its sync to its commit",
+    StarvingNotReserved: "a client that fails again and again gets a turn from its sync to its commit",
         "packmaster 0.2.0";
-    ReservationNeverGrows: "a reservation lasts as long as the client's attempts need", "packmaster 0.2.0";
+    ReservationNeverGrows: "a turn lasts as long as the client's attempts need", "packmaster 0.2.0";
     OidsBeforeRaft: "oids are given out only from blocks that Raft has committed", "packmaster: design";
     HolesTooEarly: "an oid is reused only when no session can hold it", "packmaster: design";
     // Administrators.

@@ -488,7 +488,8 @@ fn settings(rng: &mut Rng) -> Vec<(&'static str, String)> {
         8 => vec![("pack.rate", rng.between(100_000, 1_000_000).to_string())],
         9 => vec![("keep.generations", rng.between(1, 4).to_string())],
         10 => vec![("keep.age", format!("{}s", rng.below(20)))],
-        14..=19 => {
+        14 => vec![("turn.max", format!("{}s", rng.below(2)))],
+        15..=19 => {
             let value = ["all", "local", "local", "majority"][rng.index(4)];
             vec![("durability", value.to_string())]
         }

@@ -70,6 +70,10 @@ pub struct Options {
     pub proxies: usize,
     /// The proxies answer syncs from their feeds within this time.
     pub max_staleness_us: Option<u64>,
+    /// The proxies answer loads from snapshots that are at most this old.
+    pub snapshot_reads_ms: Option<u64>,
+    /// No commit may be refused: the client itself must find every conflict, as with stock Durus.
+    pub is_exact: bool,
     /// Silent proxies are forgotten sooner than some faults last.
     pub forgets_proxies: bool,
     /// How often all disks are reset to snapshots during the faults. No single disk is reset or replaced.
@@ -157,6 +161,8 @@ impl Default for Options {
             computed_values: false,
             proxies: 0,
             max_staleness_us: None,
+            snapshot_reads_ms: None,
+            is_exact: false,
             forgets_proxies: false,
             rollbacks: 0,
             rot_in_snapshots: false,
@@ -236,6 +242,25 @@ impl Options {
     /// Like `with_proxies`, and the proxies have `max_staleness`.
     pub fn with_local_reads() -> Options {
         Options { max_staleness_us: Some(50_000), ..Options::with_proxies() }
+    }
+
+    /// Like `with_proxies`, and the proxies have `snapshot_reads`.
+    pub fn with_snapshot_reads() -> Options {
+        Options { snapshot_reads_ms: Some(2000), ..Options::with_proxies() }
+    }
+
+    /// One node without faults, whose clients compete and use a stateless object.
+    pub fn with_only_node() -> Options {
+        Options {
+            nodes: 1,
+            clients: 6,
+            computed_values: true,
+            is_exact: true,
+            faults: false,
+            faults_ms: 2000,
+            last_pack_permille: 0,
+            ..Options::default()
+        }
     }
 
     /// Two proxies, with restores and an archive.
@@ -438,6 +463,7 @@ impl Options {
             fetches_ahead: is_new,
             computed_values,
             max_staleness_us,
+            snapshot_reads_ms: (seed % 13 < 5).then_some(20 << (seed % 13 * 2)),
             ..options
         }
     }

@@ -410,6 +410,11 @@ impl World {
         self.check_recovers_as_said();
         self.rot_everywhere();
         self.last_late_beats();
+        assert!(
+            !self.options.is_exact || self.book.refused == 0,
+            "violated OnlyNodeIsExact: {} commits were refused",
+            self.book.refused
+        );
         self.last_starving();
         self.last_filling();
         self.last_hindrance();

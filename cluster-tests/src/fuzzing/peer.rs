@@ -442,6 +442,9 @@ impl Node {
                 touched: Bytes::copy_from_slice(script.piece()),
                 has_touched: script.byte() & 1 != 0,
                 hold_ms: session,
+                is_for_commit: session & 1 != 0,
+                changes_after: Some(session),
+                thread: Some(session as u32),
             }),
             7 => Ask::Release(pb::Release { session }),
             _ => Ask::Commit(pb::Commit {

@@ -90,6 +90,7 @@ mod telemetry;
 mod ten_packs;
 mod terminal;
 mod truth;
+mod turns;
 mod undo;
 mod upgrade;
 mod vanished_files;

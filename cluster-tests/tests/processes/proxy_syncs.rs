@@ -65,7 +65,7 @@ fn a_proxy_moves_to_the_master_when_its_clients_write() {
 }
 
 #[test]
-fn with_max_staleness_only_the_first_sync_and_that_after_a_conflict_ask_the_cluster() {
+fn with_max_staleness_only_the_first_sync_and_those_after_a_conflict_ask_the_cluster() {
     // With more nodes, the proxy would leave one that stalls, which makes one more sync strict.
     let cluster = Builder::default().nodes(1).start();
     let (proxy, mut writer) =
@@ -79,7 +79,7 @@ fn with_max_staleness_only_the_first_sync_and_that_after_a_conflict_ask_the_clus
     cluster.wait_for("the conflict", SOON_S, |_| {
         (reader.load(0).unwrap() == Loaded::Invalid).then_some(())
     });
-    assert_eq!([(); 2].map(|()| local_after_sync(&mut reader)), [2, 3]);
+    assert_eq!([(); 5].map(|()| local_after_sync(&mut reader)), [2, 2, 2, 2, 3]);
 
     let status =
         Command::new(packmaster()).args(["proxy", "status", &proxy.socket]).output().unwrap();

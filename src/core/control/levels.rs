@@ -13,7 +13,7 @@
 //! | 0 | | |
 //! | 1 | `Fence` with the reason `RECOVER` | 0.1.0 |
 //! | 2 | `RestoreStart`, `RestoreSeal`, `ArchiverNamed`, the settings `archive.*` | 0.3.0 |
-//! | 3 | the setting `pack.on_low_space`, and the first `Fence` of a cluster in which it is on by default | 0.5.0 |
+//! | 3 | the settings `turn.max` and `pack.on_low_space`; a first `Fence` that turns the latter on | 0.5.0 |
 
 use packmaster_proto::control::command::Kind;
 

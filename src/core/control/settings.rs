@@ -169,6 +169,10 @@ settings! {
          voters. all: every voter; survives the loss of all disks but one, but commits wait while any voter is down. \
          local: the master alone; commits of its own clients that no majority has yet are LOST if mastership moves"
         => durability: Durability = |given| Durability::from_name(given.word()).unwrap_or(Durability::Majority);
+    "turn.max", level 3, SettingValueType::Duration, "time", "1h",
+        "longest time for which commits wait for one turn of another client; 0s: no turns. A turn also ends after half \
+         of the master's limits.wait_max"
+        => turn_ms_max: u64 = |given| given.number() * 1000;
     ARCHIVE_URL, level 2, SettingValueType::Place, "", "",
         "s3://BUCKET/PREFIX, or a directory that all nodes reach, to which one node writes every commit; empty: no \
          archive"

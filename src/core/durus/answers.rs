@@ -10,6 +10,7 @@ use super::node::{CommittedStateView, SessionAction};
 use super::requests::MasterAnswer;
 use super::session::{CommandAwaitingSeq, CommitInFlight, WaitState};
 use super::sessions::{CommittedSeqWaiter, Sessions};
+use super::snapshots::Snapshot;
 use super::wire;
 use crate::milestones::{self, DurusCommandKind, Milestone};
 use crate::mutants::{self, Mutant};
@@ -37,7 +38,8 @@ impl Sessions {
             MasterAnswer::NoSpace => self.no_space(id, now, view, out),
             MasterAnswer::SendTouched => self.send_touched(id, out),
             MasterAnswer::Oids(oids) => self.oids(id, oids, now, view, out),
-            MasterAnswer::Reserved(seq) => self.reserved(id, *seq, now, view, out),
+            MasterAnswer::Turn(grant) => self.on_turn(id, grant, now, view, out),
+            MasterAnswer::StillWaiting => self.on_still_waiting(id, out),
             MasterAnswer::Root(seq) => self.first_root(id, *seq, now, view, out),
             MasterAnswer::Refused(why) => self.refused(id, why, out),
             MasterAnswer::SendRecords { .. } | MasterAnswer::RegisterFirst | MasterAnswer::Done => {
@@ -99,12 +101,13 @@ impl Sessions {
 
     /// Handles a change of master, after which the transactions that sessions wait for may never become visible.
     pub fn on_new_master(&mut self) {
+        self.has_new_master = true;
         let held = self.sessions.iter().filter(|(_, session)| session.held_at.is_some());
         let held: Vec<ConnId> = held.map(|(conn, _)| *conn).collect();
         held.into_iter().for_each(|conn| self.hold_no_longer(conn));
     }
 
-    /// Stops the session's wait for `retry_after`: its sync is answered like any other, at the next wake.
+    /// Stops the session's wait for an uncommitted transaction. Its command is answered at the next wake.
     pub(super) fn hold_no_longer(&mut self, conn: ConnId) {
         let session = self.sessions.get_mut(&conn).expect("the session exists");
         let Some(synced) = session.held_at.take() else { return };
@@ -136,8 +139,6 @@ impl Sessions {
             self.settling.pop_first();
             self.shown(conn, now, view, out);
         }
-        self.wake_file(now, view, out);
-        self.advance_commit_queue(now, view, out);
     }
 
     /// Continues a session once the transaction that it waited for is visible.
@@ -151,7 +152,10 @@ impl Sessions {
         let session = self.sessions.get_mut(&conn).expect("a waiting session exists");
         let done = match session.waiting.take() {
             Some(WaitState::Visible(_, reading)) => {
-                session.fresh = true;
+                if !session.fresh {
+                    session.fresh = true;
+                    session.snapshot = Some(Snapshot { seq: self.log.last(), taken: now });
+                }
                 session.held_at = None;
                 self.answer_reading(conn, reading, now, view, out)
             }
@@ -162,9 +166,6 @@ impl Sessions {
                 self.outcomes.at(now).commits += 1;
                 if let Some(activity) = &mut self.activity {
                     activity.on_stored(conn, &commit.records, commit.bytes);
-                }
-                if !commit.reserved {
-                    session.got_through();
                 }
                 self.settle(conn, commit, wire::OKAY, now, out);
                 self.close_if_revoked(conn, out);
@@ -204,6 +205,7 @@ impl Sessions {
         self.commit_bytes -= commit.bytes;
         let session = self.sessions.get_mut(&conn).expect("a commit has a session");
         session.restart_clock(now);
+        session.contention.on_outcome(now.since_ms(session.waiting_since));
         if session.closed {
             self.forget(conn, out);
         } else {
@@ -275,12 +277,11 @@ impl Sessions {
         let Some((conn, commit)) = self.take_commit(id) else { return };
         let session = self.sessions.get_mut(&conn).expect("a commit has a session");
         if dead.is_empty() {
-            self.commit_queue.on_refusal(now);
-            session.overtaken();
+            self.last_collision.note(now);
+            session.contention.on_refused();
             session.attempts.on_failed(&self.limits, now);
         }
         session.retry_after = session.retry_after.max(changed_by);
-        session.invalid.forget_ahead(conn, &self.log);
         session.on_conflict(now);
         session.invalid.add(dead);
         session.pool.refused(&commit.records);

@@ -1,54 +1,57 @@
-//! Decides when a client starves, and for how long it needs a reservation.
+//! Decides when a client starves, and for how long it needs a turn.
 //!
 //! An *attempt* lasts from a sync to the outcome of the commit. It fails if a load is invalid, if the client aborts
 //! because of changes that `C` tells it of, or if the master refuses the commit. A client that is slower than others
-//! that change the same objects can fail for ever. So after some failures in a row its session reserves whole attempts,
-//! beginning at the sync.
+//! that change the same objects can fail for ever. So after some failures in a row its session takes a turn for each
+//! whole attempt, beginning at the sync.
 //!
-//! No fixed time is long enough for every client on every machine. A reservation lasts twice as long as the client's
-//! last reserved attempt took. So it grows until it is long enough, and a client that then idles or hangs delays others
+//! No fixed time is long enough for every client on every machine. A turn lasts twice as long as the client's last
+//! attempt in a turn took. So it grows until it is long enough, and a client that then idles or hangs delays others
 //! only in proportion to the time that it really needs. A client that needs longer than the limits allow gets no long
-//! reservation, since others would wait for nothing. A client that has never begun a commit gets none at all.
+//! turn, since others would wait for nothing. A client that has never begun a commit gets none at all.
 //!
-//! One thread may use several connections that compete. Then it waits in one of them for the reservation of another,
-//! and its attempts take longer the longer the reservations are. A node cannot see threads, so two rules bound the
-//! growth for commits that are not large:
+//! One thread may use several connections that compete. Then it waits in one of them for the turn of another, and its
+//! attempts take longer the longer the turns are. The Python module names its threads, and then no such wait occurs
+//! (`waiting_notice`). For other clients, two rules bound the growth for commits that are not large:
 //!
-//! * An attempt is *overtaken* if another session of this node gets a reservation before the client has sent its data.
-//!   The next reservation is then the shortest one. The only exception is a failure of the session that has starved
-//!   longest. So slow clients of one node get through one after the other, and only one has a growing reservation.
-//! * If a reservation was twice as long as the attempt before and is too short again, the client *waits for itself*. It
-//!   starts over, without a reservation.
+//! * An attempt is *overtaken* if another session of this node gets a turn before the client has sent its data. The
+//!   next turn is then the shortest one. The only exception is a failure of the session that has starved longest. So
+//!   slow clients of one node get through one after the other, and only one has a growing turn.
+//! * If a turn was twice as long as the attempt before and is too short again, the client *waits for itself*. It starts
+//!   over, without a turn.
 
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use super::commands::TOUCHED_ALONG_BYTES_MAX;
 use super::limits::Limits;
 use crate::delays::{RESERVATION_MS, STARVING_MS};
 use crate::mutants::{self, Mutant};
 use crate::types::{Now, Oid};
 
 /// A client starves after this many failures in a row. Fewer are common among equally fast clients, for which
-/// reserved attempts would only lower the throughput.
+/// turns would only lower the throughput.
 pub(super) const FAILURES_MAX: u32 = 8;
 /// A client whose last commit had this many bytes starves after one failure, since each attempt costs much.
 pub const LARGE_COMMIT_BYTES: u64 = 1 << 20;
 /// Applications sync more than once between two attempts. A client that syncs more often than this has given up.
 pub(super) const SYNCS_MAX: u32 = 4;
-/// A reservation is at most this many times as long as the one before. An attempt may be slow only because it has
-/// waited for an election, or for the reservation of another session.
+/// A turn is at most this many times as long as the one before. An attempt may be slow only because it has
+/// waited for an election, or for the turn of another session.
 const GROWTH_MAX: u64 = 8;
 /// Replaces `GROWTH_MAX` after a large commit, which should not be sent in vain several times.
 const LARGE_GROWTH_MAX: u64 = 64;
 
-/// The recent transaction attempts of one session. They show whether its client starves and needs a reservation.
+/// Greatest size of a set of objects that a turn protects: at least 400,000 oids. Of a larger cache, the turn protects
+/// only the objects that others have changed during the failed attempts.
+const OBJECTS_BYTES_MAX: usize = 1 << 20;
+
+/// The recent transaction attempts of one session. They show whether its client starves and needs a turn.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct StarvationTracker {
     /// The client has begun a commit at some time.
     writes: bool,
     is_large: bool,
-    /// How long the next reservation lasts, if that is longer than `RESERVATION_MS`.
+    /// How long the next turn lasts, if that is longer than `RESERVATION_MS`.
     hold_ms: u64,
     present: TransactionAttempt,
     streak: FailureStreak,
@@ -58,12 +61,12 @@ pub(super) struct StarvationTracker {
 #[derive(Default, Serialize, Deserialize)]
 struct TransactionAttempt {
     began: Now,
-    is_reserved: bool,
+    has_turn: bool,
     /// The answer to `C` has named objects that the client may have read.
     is_outdated: bool,
     has_failed: bool,
     has_sent_data: bool,
-    /// Another session of this node has got a reservation meanwhile.
+    /// Another session of this node has got a turn meanwhile.
     is_overtaken: bool,
     /// When the attempt was overtaken, no session of this node had starved longer than this session.
     is_oldest: bool,
@@ -81,12 +84,12 @@ struct FailureStreak {
     contested: RoaringTreemap,
     /// It is not known which objects the client needs, so all commits must wait.
     needs_all: bool,
-    /// The reservation is at least twice as long as the last attempt took.
+    /// The turn is at least twice as long as the last attempt took.
     is_doubled: bool,
 }
 
 impl StarvationTracker {
-    /// Whether the next attempt must be reserved.
+    /// Whether the next attempt needs a turn.
     pub fn is_starving(&self) -> bool {
         if mutants::broken(Mutant::StarvingNotReserved) {
             return false;
@@ -103,11 +106,7 @@ impl StarvationTracker {
         (self.is_starving() && tries && !self.is_large).then_some(self.streak.first.mono_us)
     }
 
-    pub fn is_reserved(&self) -> bool {
-        self.present.is_reserved
-    }
-
-    /// How long the reservation must last.
+    /// How long the turn must last.
     pub fn hold_ms(&self) -> u64 {
         if mutants::broken(Mutant::ReservationNeverGrows) {
             return RESERVATION_MS;
@@ -116,8 +115,15 @@ impl StarvationTracker {
     }
 
     /// The objects that others must not change during the attempt; None: all. `touched`: what the client may have read.
-    pub fn needs(&self, touched: Option<RoaringTreemap>) -> Option<RoaringTreemap> {
-        touched.filter(|_| !self.streak.needs_all).map(|touched| touched | &self.streak.contested)
+    pub fn needed_objects(&self, touched: &RoaringTreemap) -> Option<RoaringTreemap> {
+        if self.streak.needs_all {
+            return None;
+        }
+        let mut objects = self.streak.contested.clone();
+        if touched.serialized_size() <= OBJECTS_BYTES_MAX {
+            objects |= touched;
+        }
+        Some(objects)
     }
 
     /// The client has sent `S`.
@@ -135,23 +141,24 @@ impl StarvationTracker {
         (self.present.is_outdated, self.present.has_failed) = (false, false);
     }
 
-    /// The commit was refused for lack of disk space. A reservation would not help the next attempt.
+    /// The commit was refused for lack of disk space. A turn would not help the next attempt.
     pub fn on_no_space(&mut self) {
         self.streak = FailureStreak::default();
     }
 
-    /// Records that the session asks for, gets, or continues without a reservation. Waiting is not part of the attempt.
-    pub fn set_reserved(&mut self, is_reserved: bool, now: Now) {
-        (self.present.is_reserved, self.present.began) = (is_reserved, now);
+    /// Records that the session asks for, gets, or continues without a turn. Waiting is not part of the attempt.
+    pub fn set_has_turn(&mut self, has_turn: bool, now: Now) {
+        (self.present.has_turn, self.present.began) = (has_turn, now);
         self.present.is_overtaken = false;
     }
 
-    /// Whether the client may be waiting for another connection instead of finishing its reserved attempt.
+    /// Whether the client may be waiting for another connection instead of finishing its attempt.
     pub fn can_be_overtaken(&self) -> bool {
-        self.present.is_reserved && !self.present.has_sent_data && !self.is_large
+        self.present.has_turn && !self.present.has_sent_data && !self.is_large
     }
 
-    /// Another session has got a reservation. `is_oldest`: no session has starved longer than this one.
+    /// Another session has got a turn, or its own thread has made the attempt fail. `is_oldest`: no session has starved
+    /// longer than this one.
     pub fn on_overtaken(&mut self, is_oldest: bool) {
         (self.present.is_overtaken, self.present.is_oldest) = (true, is_oldest);
     }
@@ -174,7 +181,7 @@ impl StarvationTracker {
     }
 
     fn bound_contested(&mut self) {
-        if self.streak.contested.serialized_size() > TOUCHED_ALONG_BYTES_MAX {
+        if self.streak.contested.serialized_size() > OBJECTS_BYTES_MAX {
             self.streak.contested.clear();
             self.streak.needs_all = true;
         }
@@ -187,7 +194,7 @@ impl StarvationTracker {
         } else {
             self.streak = FailureStreak::default();
         }
-        self.present.is_reserved = false;
+        self.present.has_turn = false;
     }
 
     pub fn on_data(&mut self, is_large: bool) {
@@ -202,7 +209,7 @@ impl StarvationTracker {
         }
         let next =
             TransactionAttempt { began: now, has_failed: true, ..TransactionAttempt::default() };
-        let TransactionAttempt { began, is_reserved, is_overtaken, is_oldest, .. } =
+        let TransactionAttempt { began, has_turn, is_overtaken, is_oldest, .. } =
             std::mem::replace(&mut self.present, next);
         if self.streak.failures == 0 {
             self.streak.first = now;
@@ -213,7 +220,7 @@ impl StarvationTracker {
             self.hold_ms = 0;
             return;
         }
-        if !is_reserved && !self.is_large {
+        if !has_turn && !self.is_large {
             return;
         }
         let took_ms = now.since_ms(began);
@@ -223,8 +230,8 @@ impl StarvationTracker {
             (self.hold_ms, self.streak) = (0, FailureStreak::default());
             return;
         }
-        // The reservation was long enough, so it did not cover the right objects.
-        self.streak.needs_all |= is_reserved && took_ms < self.hold_ms();
+        // The turn was long enough, so it did not cover the right objects.
+        self.streak.needs_all |= has_turn && took_ms < self.hold_ms();
         self.hold_ms = self.hold_ms.max(self.enough_ms(took_ms, limits));
         self.streak.is_doubled = self.hold_ms >= 2 * took_ms;
     }
@@ -232,7 +239,7 @@ impl StarvationTracker {
     pub fn on_stored(&mut self, limits: &Limits, now: Now) {
         self.hold_ms = if self.present.is_overtaken {
             0
-        } else if self.present.is_reserved {
+        } else if self.present.has_turn {
             self.enough_ms(now.since_ms(self.present.began), limits)
         } else {
             self.hold_ms / 2
@@ -246,10 +253,10 @@ impl StarvationTracker {
         (2 * took_ms).min(growth * self.hold_ms()).min(self.hold_ms_max(limits))
     }
 
-    /// The longest reservation. It is bounded by `command_max_ms`, for which a client of stock Durus can also stop all
+    /// The longest turn. It is bounded by `command_max_ms`, for which a client of stock Durus can also stop all
     /// others. A large commit needs additional time on its way to the master.
     fn hold_ms_max(&self, limits: &Limits) -> u64 {
-        let most_ms = limits.reservation_ms_max();
+        let most_ms = limits.turn_ms_max();
         if self.is_large { most_ms } else { most_ms.min(limits.command_max_ms) }
     }
 }

@@ -1,4 +1,4 @@
-//! When a session reserves whole attempts, and for how long.
+//! When a session takes turns for whole attempts, and for how long.
 
 use roaring::RoaringTreemap;
 
@@ -8,33 +8,33 @@ use super::*;
 
 /// What a session has asked for.
 #[derive(Debug, PartialEq)]
-struct Reserved {
+struct Wanted {
     hold_ms: u64,
     oids: Option<RoaringTreemap>,
 }
 
 /// A sends this command, and gets at once what its session asks the master for.
-fn served(node: &mut Node, command: &[u8]) -> Option<Reserved> {
+fn served(node: &mut Node, command: &[u8]) -> Option<Wanted> {
     node.send(A, command);
     node.sync_all();
-    let reserved = node.asked().into_iter().find_map(|action| match action {
-        SessionAction::Ask { id, ask: RequestToMaster::Reserve { touched, hold_ms, .. } } => {
-            Some((id, Reserved { hold_ms, oids: touched }))
+    let wanted = node.asked().into_iter().find_map(|action| match action {
+        SessionAction::Ask { id, ask: RequestToMaster::Turn(turn) } => {
+            Some((id, Wanted { hold_ms: turn.hold_ms, oids: turn.objects }))
         }
         _ => None,
     });
-    if let Some((id, _)) = reserved {
+    if let Some((id, _)) = wanted {
         node.turn(id, node.store.applied.0);
         node.sync_all();
     }
     node.sent(A);
-    reserved.map(|(_, reserved)| reserved)
+    wanted.map(|(_, wanted)| wanted)
 }
 
-/// A tries to change object 1, and needs `takes_ms` for that. Others change it as soon as no reservation prevents that.
-/// Returns the length of the reservation, and whether the commit is stored.
+/// A tries to change object 1, and needs `takes_ms` for that. Others change it as soon as no turn prevents that.
+/// Returns the length of the turn, and whether the commit is stored.
 fn attempt(node: &mut Node, takes_ms: u64) -> (u64, bool) {
-    let hold_ms = served(node, b"S").map_or(0, |reserved| reserved.hold_ms);
+    let hold_ms = served(node, b"S").map_or(0, |wanted| wanted.hold_ms);
     served(node, &load(1));
     node.later(takes_ms);
     let is_stored = takes_ms < hold_ms;
@@ -80,21 +80,20 @@ fn a_client_of_any_speed_gets_through_and_delays_others_in_proportion() {
 }
 
 #[test]
-fn a_client_that_no_reservation_can_help_gets_no_long_one() {
+fn a_client_that_no_turn_can_help_gets_no_long_one() {
     let mut node = Node::with_two();
     let longest_ms = (0..50).map(|_| attempt(&mut node, 10_001).0).max();
     assert_eq!(longest_ms, Some(30));
 }
 
 #[test]
-fn a_reserved_sync_waits_for_its_turn_and_for_the_changes_before_it() {
+fn a_starving_sync_waits_for_its_turn_and_for_the_changes_before_it() {
     let mut node = starving();
     node.send(A, b"S");
-    let SessionAction::Ask { id, ask: RequestToMaster::Reserve { touched, .. } } = node.asked_one()
-    else {
+    let SessionAction::Ask { id, ask: RequestToMaster::Turn(turn) } = node.asked_one() else {
         panic!()
     };
-    assert_eq!(touched, Some([1].into()), "the client has dropped it, and will load it again");
+    assert_eq!(turn.objects, Some([1].into()), "the client has dropped it, and will load it again");
     node.later(5000);
     node.turn(id, node.store.applied.0 + 1);
     node.sync_all();
@@ -102,7 +101,7 @@ fn a_reserved_sync_waits_for_its_turn_and_for_the_changes_before_it() {
     node.others_change(&[1]);
     assert_eq!(node.sent(A), told(&[1]));
     node.send(A, b"C");
-    assert_eq!((node.sent(A), node.asked()), (told(&[]), vec![]), "it has a reservation already");
+    assert_eq!((node.sent(A), node.asked()), (told(&[]), vec![]), "it has a turn already");
 }
 
 #[test]
@@ -117,7 +116,7 @@ fn a_sync_whose_turn_does_not_come_is_answered_before_the_client_is_disconnected
 }
 
 #[test]
-fn a_client_that_gives_up_loses_its_reservations() {
+fn a_client_that_gives_up_loses_its_turns() {
     let mut node = starving();
     (0..SYNCS_MAX).for_each(|_| assert!(served(&mut node, b"S").is_some()));
     node.send(A, b"S");
@@ -138,30 +137,56 @@ fn invalid_loads_count_only_for_a_client_that_writes() {
             node.others_change(&[2]);
             served(&mut node, &[load(2), load(2)].concat());
         }
-        let expected = Reserved { hold_ms: 30, oids: Some([2].into()) };
+        let expected = Wanted { hold_ms: 30, oids: Some([2].into()) };
         assert_eq!(served(&mut node, b"S"), writes.then_some(expected));
     }
 }
 
 #[test]
-fn all_commits_wait_after_a_reservation_has_missed_an_object() {
+fn all_commits_wait_after_a_turn_has_missed_an_object() {
     let mut node = starving();
-    assert!(served(&mut node, b"S").is_some_and(|reserved| reserved.oids.is_some()));
+    assert!(served(&mut node, b"S").is_some_and(|wanted| wanted.oids.is_some()));
     node.others_change(&[3]);
     served(&mut node, &load(3));
-    assert_eq!(served(&mut node, b"S"), Some(Reserved { hold_ms: 30, oids: None }));
+    assert_eq!(served(&mut node, b"S"), Some(Wanted { hold_ms: 30, oids: None }));
 }
 
 /// A client of the storage interface may send the same commit again without a sync.
 #[test]
-fn a_large_commit_is_reserved_after_one_refusal() {
+fn a_large_commit_gets_a_turn_after_one_refusal() {
     let mut node = Node::with_two();
     let data = commit_data(&[(1, record(1, &vec![7; LARGE_COMMIT_BYTES as usize]))]);
     for expected_ms in [None, Some(1920), Some(2000), Some(2000)] {
-        assert_eq!(served(&mut node, b"C").map(|reserved| reserved.hold_ms), expected_ms);
+        assert_eq!(served(&mut node, b"C").map(|wanted| wanted.hold_ms), expected_ms);
         node.send(A, &data);
         let (id, _) = node.commit_id();
         node.later(1000);
         node.conflict(id, &[]);
+    }
+}
+
+#[test]
+fn the_turn_of_a_client_with_a_large_cache_protects_only_that_cache() {
+    let mut node = starving();
+    let cache = RoaringTreemap::from_iter((0..100_000).map(|nth| 10 + 100 * nth));
+    node.sessions.sessions.get_mut(&A).unwrap().touched |= &cache;
+    let protected = served(&mut node, b"S").unwrap().oids.unwrap();
+    assert!(protected == cache | RoaringTreemap::from([1]));
+}
+
+#[test]
+fn a_turn_does_not_grow_if_the_own_thread_makes_the_attempt_fail() {
+    for (thread_of_b, grows) in [(5, false), (6, true)] {
+        let mut node = starving();
+        node.name_thread(A, 5);
+        node.name_thread(B, thread_of_b);
+        served(&mut node, b"S");
+        served(&mut node, &load(1));
+        node.later(100);
+        node.send(B, b"C");
+        node.send(B, &commit_data(&[(1, record(1, b"of B"))]));
+        serve(&mut node);
+        served(&mut node, b"C\0\0\0\0");
+        assert_eq!(served(&mut node, b"S").unwrap().hold_ms > 30, grows);
     }
 }

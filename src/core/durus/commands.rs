@@ -6,14 +6,14 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 
 use super::close::CloseReason;
-use super::node::{CommittedStateView, SessionAction};
+use super::node::{CommittedStateView, SessionAction, UncommittedTail};
 use super::requests::{ForwardedCommit, RequestToMaster};
 use super::session::{
     CommandAwaitingSeq, CommandToRepeat, CommitInFlight, WaitState, WorkBudgetUsed,
 };
 use super::sessions::{CommittedSeqWaiter, Sessions};
+use super::snapshots::Snapshot;
 use super::wire::{self, Command};
-use crate::delays::PROMPT_MS;
 use crate::milestones::{self, ConflictCause, Milestone};
 use crate::mutants::{self, Mutant};
 use crate::types::{CommitId, ConnId, Now, Oid};
@@ -144,7 +144,7 @@ impl Sessions {
             let Some(data) = wire::take_commit_data(&mut session.buffer, &limits)? else {
                 return Ok(false);
             };
-            self.begin_commit(conn, data, now, out)?;
+            self.begin_commit(conn, data, now, view, out)?;
             return Ok(true);
         }
         match wire::take_command(&mut session.buffer, &limits)? {
@@ -195,6 +195,7 @@ impl Sessions {
             Command::NewOids(0) => {}
             Command::NewOids(count) => self.ask_oids(conn, count.into(), now, out)?,
             Command::Load(oid) if self.answer_cause(conn, oid, out) => {}
+            Command::Load(oid) if self.answer_thread_marker(conn, oid, out) => {}
             Command::Load(oid) => self.read(conn, CommandAwaitingSeq::Load(oid), now, view, out)?,
             Command::Bulk(oids) => {
                 self.read(conn, CommandAwaitingSeq::Bulk(oids), now, view, out)?
@@ -280,18 +281,29 @@ impl Sessions {
             CommandAwaitingSeq::FirstRoot => {
                 // The client has read nothing yet, so it need not be told of any change up to now.
                 session.invalid.start_at(told);
+                session.snapshot = Some(Snapshot { seq: told, taken: now });
                 self.load(conn, Cow::Borrowed(&[Oid::ROOT]), now, view, out)?;
             }
             CommandAwaitingSeq::Bulk(oids) => self.load(conn, Cow::Owned(oids), now, view, out)?,
-            CommandAwaitingSeq::Sync => self.tell(conn, None, out),
-            CommandAwaitingSeq::Commit => {
-                session.commit_base = Some(shown);
-                session.commit_told = now;
-                self.find_hints(conn);
-                self.tell(conn, view.ahead(), out);
-            }
+            CommandAwaitingSeq::Sync => self.tell(conn, None, now, out),
+            CommandAwaitingSeq::Commit => self.answer_commit(conn, view.ahead(), now, out),
         }
         Ok(())
+    }
+
+    /// Answers `C`: tells the client of the visible changes, and of those in `ahead`.
+    pub(super) fn answer_commit(
+        &mut self,
+        conn: ConnId,
+        ahead: Option<UncommittedTail>,
+        now: Now,
+        out: &mut Vec<SessionAction>,
+    ) {
+        let session = self.sessions.get_mut(&conn).expect("an open session");
+        session.restart_clock(now);
+        session.commit_base = Some(self.log.last());
+        session.commit_told = now;
+        self.tell(conn, ahead, now, out);
     }
 
     /// Gives the next waiting session its share of work. The node does other work between two calls.
@@ -445,17 +457,14 @@ impl Sessions {
         conn: ConnId,
         data: Bytes,
         now: Now,
+        view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) -> Result<(), CloseReason> {
         let session = self.sessions.get_mut(&conn).expect("an open session");
         let base = session.commit_base.take().expect("C was answered");
-        self.commit_queue.release(conn);
         let ahead = session.commit_ahead.take();
         let base = if mutants::broken(Mutant::BaseMoved) { self.log.last() } else { base };
-        session.prompt = now.since_ms(session.commit_told) <= PROMPT_MS;
-        if !session.prompt {
-            session.reservations = 0;
-        }
+        session.contention.on_data(now.since_ms(session.commit_told), view.is_only_node());
         let touches = std::mem::take(&mut session.ahead_touches);
         if data.is_empty() {
             if let Some(activity) = &mut self.activity {
@@ -466,10 +475,9 @@ impl Sessions {
             if let Some((_, seq)) = ahead.filter(|_| touches) {
                 session.retry_after = session.retry_after.max(seq);
             }
-            session.invalid.forget_ahead(conn, &self.log);
             session.on_conflict(now);
             session.attempts.on_aborted(&self.limits, now);
-            self.release(conn, out);
+            self.release_turn(conn, out);
             milestones::conflict(CommitId::NONE, ConflictCause::Aborted);
             self.outcomes.at(now).conflicts += 1;
             return Ok(());
@@ -493,8 +501,9 @@ impl Sessions {
         session.found_no_space = false;
         session.pool.tried(&records);
         session.attempts.on_data(bytes >= self.large_commit_bytes);
-        // The master ends the reservation when it gets the commit.
-        let reserved = session.reservation.take().is_some();
+        // The master ends the turn when it gets the commit.
+        self.take_turn(conn);
+        self.note_commit_of_thread(conn, records.iter().map(|(oid, _)| *oid));
         self.commit_bytes += bytes;
         let id = self.new_id();
         self.requests.insert(id, conn);
@@ -506,7 +515,6 @@ impl Sessions {
                 ahead,
                 records,
                 bytes,
-                reserved,
                 seq: None,
                 said: false,
             }),
@@ -536,6 +544,7 @@ impl Sessions {
             records: commit.records.clone(),
             touched,
             claimed: Vec::new(),
+            thread: session.thread,
         };
         out.push(SessionAction::Ask { id: commit.id, ask: RequestToMaster::Commit(Arc::new(ask)) });
     }

@@ -361,9 +361,6 @@ impl CommittedStateView for Shown<'_> {
     fn acknowledged(&self) -> Seq {
         self.1
     }
-    fn tip(&self) -> Seq {
-        Seq(self.1.0 + self.2.len() as u64)
-    }
     fn has_root(&self) -> bool {
         true
     }
@@ -492,9 +489,9 @@ impl Bank {
                 }
             }
             // Granted at once: delaying the commits of others does not change which commits are accepted.
-            SessionAction::Ask { id, ask: RequestToMaster::Reserve { .. } } => {
-                let seq = Seq(self.chain.len() as u64);
-                asking.sessions.reserved(id, seq, now, &shown, &mut out);
+            SessionAction::Ask { id, ask: RequestToMaster::Turn(_) } => {
+                let grant = TurnGrant { seq: Seq(self.chain.len() as u64), tail: shown.ahead() };
+                asking.sessions.on_turn(id, &grant, now, &shown, &mut out);
             }
             SessionAction::Release { .. } => {}
             other => panic!("{other:?}"),

@@ -14,6 +14,7 @@ use super::node::{SessionAction, UncommittedTail};
 use super::requests::RequestToMaster;
 use super::session::WaitState;
 use super::sessions::Sessions;
+use super::snapshots::Snapshot;
 use super::still_cached::RemovedOidCacheScan;
 use super::wire;
 use crate::mutants::{self, Mutant};
@@ -35,10 +36,10 @@ impl Sessions {
                 if let Some(said) = commit.seq.replace(seq) {
                     self.visible.remove(&(said, conn));
                 }
-                session.invalid.own_commit(seq);
-                session.hints.on_stored(conn, &mut session.invalid, &self.log);
+                let may_answer = commit.said;
+                session.on_own_commit(conn, &self.log, session.waiting_since);
                 // If the client has gone, the session needs only the outcome, not the permission to answer.
-                if commit.said || session.closed || mutants::broken(Mutant::ShownIsTold) {
+                if may_answer || session.closed || mutants::broken(Mutant::ShownIsTold) {
                     self.visible.insert((seq, conn))
                 } else {
                     self.settling.insert((seq, conn))
@@ -81,14 +82,6 @@ impl Sessions {
         self.requests.get(&count).copied()
     }
 
-    /// Records that this node's file was cut back to `seq`.
-    pub fn truncated(&mut self, seq: Seq) {
-        for session in self.sessions.values_mut() {
-            session.invalid.truncated(seq);
-            session.commit_ahead = session.commit_ahead.filter(|(_, ahead)| *ahead <= seq);
-        }
-    }
-
     /// Records that the visible seq has jumped to `to`, skipping transactions, because the node switched to another
     /// file.
     pub fn jumped(&mut self, to: Seq) {
@@ -118,11 +111,12 @@ impl Sessions {
     }
 
     /// Tells the client which objects have changed since it was last told: a count and the oids. If there are many, the
-    /// rest is sent in later shares of work.
+    /// rest is sent in later shares of work. `ahead` has further changes, for the answer to `C`.
     pub(super) fn tell(
         &mut self,
         conn: ConnId,
         ahead: Option<UncommittedTail>,
+        now: Now,
         out: &mut Vec<SessionAction>,
     ) {
         let at_once = self.invalidations_at_once();
@@ -142,14 +136,20 @@ impl Sessions {
         if !unloaded.is_empty() {
             told |= unloaded - session.pool.oids();
         }
+        session.told_ahead.clear();
         if let Some(ahead) = ahead {
             session.ahead_touches = !ahead.oids.is_disjoint(&session.touched);
             told |= &ahead.oids;
-            session.invalid.told_ahead(ahead.seq);
+            session.told_ahead = ahead.oids;
             session.commit_ahead = Some((ahead.epoch, ahead.seq));
         }
-        if session.commit_base.is_some() {
-            told |= session.hints.oids();
+        session.snapshot = Some(Snapshot { seq: self.log.last(), taken: now });
+        if !told.is_disjoint(&session.touched) {
+            // Without its turn, this commit might have been refused.
+            if session.commit_base.is_some() && session.turn.is_some() {
+                self.last_collision.note(now);
+            }
+            session.contention.on_cache_changed(self.last_collision, now);
         }
         if let Some(activity) = &mut self.activity {
             activity.on_told(conn, &told, &session.touched);

@@ -14,10 +14,6 @@
 //! them without a load (`stateless`).
 //!
 //! **Own commits** are not reported to the session that made them.
-//!
-//! **Uncommitted changes.** A client that begins a commit is also told of transactions that are in this node's file,
-//! but not committed yet (`ahead`). So it can take them into account. When they become visible, they are not reported
-//! again, unless the commit failed: then the client may have loaded the old state in the meantime.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -174,7 +170,7 @@ impl ChangeLog {
     pub fn bring_forward(&mut self, conn: ConnId, invalid: &mut SessionInvalidations) {
         let Some(mut round) = self.round.take() else { return };
         let first = round.first;
-        if invalid.cursor < first && invalid.own < first && invalid.ahead < first {
+        if invalid.cursor < first && invalid.own < first {
             invalid.oids |= &round.oids;
             invalid.cursor = round.upto;
         } else {
@@ -270,8 +266,6 @@ pub(super) struct SessionInvalidations {
     dropped: bool,
     /// Any object may have changed.
     all: bool,
-    /// The client was told of changes up to this seq before they were visible; 0 if not.
-    ahead: Seq,
 }
 
 impl SessionInvalidations {
@@ -286,7 +280,6 @@ impl SessionInvalidations {
             asked: false,
             dropped: false,
             all: false,
-            ahead: Seq(0),
         }
     }
 
@@ -361,29 +354,11 @@ impl SessionInvalidations {
     pub fn jumped(&mut self, to: Seq) {
         self.all = true;
         self.cursor = to;
-        self.ahead = Seq(0);
     }
 
     /// Whether the client must be told that everything in its cache is invalid.
     pub fn missed_all(&self) -> bool {
         self.all
-    }
-
-    /// Records that the client was told of changes up to `seq`, some of which are not visible yet.
-    pub fn told_ahead(&mut self, seq: Seq) {
-        self.ahead = seq;
-    }
-
-    /// Records that this node's file was cut back to `seq`, so that different transactions will follow it.
-    pub fn truncated(&mut self, seq: Seq) {
-        self.ahead = self.ahead.min(seq);
-    }
-
-    /// The commit failed: changes that become visible from now on must be reported, even if the client was told of them
-    /// before.
-    pub fn forget_ahead(&mut self, conn: ConnId, log: &ChangeLog) {
-        self.read(conn, log);
-        self.ahead = Seq(0);
     }
 
     fn read(&mut self, conn: ConnId, log: &ChangeLog) {
@@ -393,7 +368,7 @@ impl SessionInvalidations {
         }
         let from = log.changes.partition_point(|change| change.seq <= self.cursor);
         for change in log.changes.range(from..) {
-            if change.owner != Some(conn) && change.seq > self.ahead {
+            if change.owner != Some(conn) {
                 self.oids.extend(change.oids.iter().map(|oid| oid.0));
             }
         }
@@ -470,7 +445,6 @@ impl SessionInvalidations {
         self.bytes = 0;
         self.dropped = false;
         self.all = false;
-        self.ahead = Seq(0);
         self.generation = log.generation;
         told
     }

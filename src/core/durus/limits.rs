@@ -86,8 +86,8 @@ macro_rules! declare {
 client_limits!(declare);
 
 impl Limits {
-    /// The longest commit reservation, and the longest wait for one. Other clients must not be disconnected meanwhile.
-    pub(crate) fn reservation_ms_max(&self) -> u64 {
+    /// The longest turn, and the longest wait for one. Other clients must not be disconnected meanwhile.
+    pub(crate) fn turn_ms_max(&self) -> u64 {
         self.wait_max_ms / 2
     }
 }

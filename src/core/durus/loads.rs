@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use bytes::{Bytes, BytesMut};
+use roaring::RoaringTreemap;
 
 use super::close::CloseReason;
 use super::limits::Limits;
@@ -33,10 +34,13 @@ impl Sessions {
         view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) -> Result<(), CloseReason> {
+        let snapshot = self.readable_snapshot(&self.sessions[&conn], now);
         let session = self.sessions.get_mut(&conn).expect("an open session");
         if let Some(activity) = &mut self.activity {
             let Session { invalid, touched, .. } = session;
-            activity.on_load(conn, &oids, |oid| invalid.contains(conn, *oid, touched, &self.log));
+            activity.on_load(conn, &oids, |oid| {
+                snapshot.is_none() && invalid.contains(conn, *oid, touched, &self.log)
+            });
         }
         let mut optional_bytes = read_ahead::limit_of(&oids);
         let log = &self.log;
@@ -45,7 +49,8 @@ impl Sessions {
             if invalid.contains(conn, oid, touched, log)
                 && !mutants::broken(Mutant::ChangedIsLoaded)
             {
-                return Ok(Err(wire::INVALID));
+                // The version of a snapshot is fetched for `continue_bulk`.
+                return snapshot.map_or(Ok(Err(wire::INVALID)), |_| Err(ReadError::NotCached));
             }
             answers.load(session, oid, view)
         };
@@ -70,8 +75,12 @@ impl Sessions {
             let rest = oids[done..].iter().copied();
             let Session { invalid, touched, .. } = session;
             let changed = |oid: &Oid| invalid.contains(conn, *oid, touched, &self.log);
-            let invalid = rest.filter(changed).map(|oid| oid.0).collect();
-            let (as_of, generation) = (view.applied(), self.log.generation());
+            let invalid = match snapshot {
+                Some(_) => RoaringTreemap::new(),
+                None => rest.filter(changed).map(|oid| oid.0).collect(),
+            };
+            let as_of = snapshot.unwrap_or(view.applied());
+            let generation = self.log.generation();
             let bulk = BulkLoadProgress {
                 oids: oids.into_owned(),
                 done,
@@ -132,7 +141,13 @@ impl Sessions {
                 return answers.load(session, oid, view);
             }
             let before = if same_file { view.load_before(oid, as_of)? } else { None };
-            Ok(before.map_or(Err(wire::INVALID), |found| answers.found(session, oid, found)))
+            let Some(version) = before else { return Ok(Err(wire::INVALID)) };
+            // After an idle time, the session keeps only the changes of objects that its client had then.
+            session.invalid.add(&[oid]);
+            if mutants::broken(Mutant::EarlierVersionNotTold) {
+                session.invalid.remove(conn, &RoaringTreemap::from([oid.0]), log);
+            }
+            Ok(answers.found(session, oid, version))
         };
         self.in_bulk.remove(&(as_of, conn));
         let optional_bytes = &mut bulk.optional_bytes;
@@ -319,7 +334,7 @@ fn load_share(
             }
             Err(status) => {
                 answers.miss(session, status);
-                if status == wire::SKIPPED || session.stops_reading() {
+                if status == wire::SKIPPED || session.is_stock_client() {
                     break;
                 }
             }

@@ -10,14 +10,14 @@
 //! that have changed since. A commit carries this seq. The master compares all later changes with the objects that the
 //! client writes and with all that it may have read, which includes objects that it uses without a load (`stateless`).
 //!
-//! Several things prevent needless conflicts:
+//! That check refuses a commit even if the client has only had the changed object in its cache. So the client is told
+//! as much as possible before it sends its data, and decides itself:
 //!
-//! * A client that begins a commit is also told of transactions that this node has in its file but that are not
-//!   committed yet, and of those that other sessions have sent (`hints`).
-//! * While commits are being refused, the sessions of a proxy begin theirs in turn (`commit_queue`).
-//! * After a conflict, a session reserves its next commits (`reservations`), and after many of them whole transactions,
-//!   so that none starves (`attempts`).
-//! * Only one client creates the first root of an empty database (`first_root`).
+//! * The answer to `C` also names the changes of transactions that are appended, but not committed yet.
+//! * A *turn* keeps further commits away (`turns`, `taking_turns`). It covers the commit of a session whose cache
+//!   others change (`contention`), or the whole transaction of a client that starves (`attempts`).
+//!
+//! Only one client creates the first root of an empty database (`first_root`).
 //!
 //! Nothing here waits, reads a clock, opens a file or a socket, or draws a random number. Nothing iterates in an order
 //! that could differ between runs.
@@ -28,9 +28,9 @@ mod attempts;
 mod close;
 mod commands;
 mod commit;
-mod commit_queue;
+mod contention;
+mod delayed_syncs;
 mod first_root;
-mod hints;
 mod invalidating;
 mod invalidations;
 mod limits;
@@ -40,16 +40,18 @@ mod node;
 mod oids;
 pub(crate) mod read_ahead;
 mod requests;
-mod reservations;
-mod reserving;
 mod saved;
 mod saved_waits;
 mod session;
 mod sessions;
+mod snapshots;
 mod stateless;
 mod still_cached;
+mod taking_turns;
+mod turns;
 mod unused;
 mod unused_ranges;
+mod waiting_notice;
 pub mod wire;
 
 #[cfg(test)]
@@ -59,7 +61,7 @@ mod close_tests;
 #[cfg(test)]
 mod commit_tests;
 #[cfg(test)]
-mod hints_tests;
+mod delayed_syncs_tests;
 #[cfg(test)]
 mod pace_tests;
 #[cfg(test)]
@@ -67,9 +69,11 @@ mod read_ahead_tests;
 #[cfg(test)]
 mod referenced_tests;
 #[cfg(test)]
-mod reserving_tests;
-#[cfg(test)]
 mod session_tests;
+#[cfg(test)]
+mod snapshots_tests;
+#[cfg(test)]
+mod taking_turns_tests;
 #[cfg(test)]
 mod testing;
 
@@ -87,13 +91,14 @@ pub(crate) use oids::{
     BLOCK_SESSION, FileOidBounds, OidAllocationOutcome, OidOwnership, OidPool, SessionHost,
     SessionKey,
 };
-pub(crate) use requests::{ForwardedCommit, MasterAnswer, RequestToMaster};
-pub(crate) use reservations::{ReservationQueue, ReservationRequest, ReservationStatus};
-pub(crate) use saved::{SavedReferences, SavedSessions};
+pub(crate) use requests::{ForwardedCommit, MasterAnswer, RequestToMaster, TurnGrant};
+pub(crate) use saved::{SavedReferences, SavedSessions, SavedThreads};
 pub(crate) use saved_waits::SavedWaitingCommands;
 pub(crate) use session::OIDS_AT_ONCE;
 pub(crate) use sessions::Sessions;
 pub(crate) use still_cached::RemovedOidsStillCached;
+pub(crate) use turns::{QueuedTurn, TurnKind, TurnQueue, TurnRequest, TurnStatus, allowed_turn_ms};
+pub(crate) use waiting_notice::ClientThread;
 
 // The names under which 0.3.0 exported these.
 #[doc(hidden)]

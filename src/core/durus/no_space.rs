@@ -7,6 +7,7 @@
 use bytes::Bytes;
 
 use super::node::{CommittedStateView, SessionAction};
+use super::session::STRICT_SYNCS_AFTER_CONFLICT;
 use super::sessions::Sessions;
 use super::wire;
 use crate::types::{ConnId, Now, Oid};
@@ -18,7 +19,7 @@ const NO_SPACE: u8 = b'F';
 
 impl Sessions {
     /// Handles the answer that a commit is not stored and never will be, for lack of disk space. No other client is to
-    /// blame, so the session earns no reservation, and no conflict is counted.
+    /// blame, so the session earns no turn, and no conflict is counted.
     pub(super) fn no_space(
         &mut self,
         id: u64,
@@ -30,7 +31,7 @@ impl Sessions {
         let session = self.sessions.get_mut(&conn).expect("a commit has a session");
         session.found_no_space = true;
         session.attempts.on_no_space();
-        session.invalid.forget_ahead(conn, &self.log);
+        session.strict_syncs = STRICT_SYNCS_AFTER_CONFLICT;
         session.pool.refused(&commit.records);
         self.settle(conn, commit, wire::INVALID, now, out);
         self.close_if_revoked(conn, out);

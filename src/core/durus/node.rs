@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
 
 use super::close::CloseReason;
 use super::requests::RequestToMaster;
@@ -32,8 +33,6 @@ pub trait CommittedStateView {
     fn applied(&self) -> Seq;
     /// The seq up to which visible transactions may be acknowledged to clients.
     fn acknowledged(&self) -> Seq;
-    /// Seq of the newest transaction in this node's file.
-    fn tip(&self) -> Seq;
     /// Whether the root object exists; without one, the file is empty.
     fn has_root(&self) -> bool;
     /// What this node's file contains after the visible transactions; None if there is nothing, or too much to tell a
@@ -43,10 +42,15 @@ pub trait CommittedStateView {
     fn allows_local_sync(&self) -> bool {
         false
     }
+    /// Whether this is the only node of its cluster, so that a turn costs no round trip.
+    fn is_only_node(&self) -> bool {
+        false
+    }
 }
 
 /// Transactions that are in the file, but not known to be committed. Most will be, and they precede any commit that
 /// begins now. A client that is told of them can find conflicts with them itself.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct UncommittedTail {
     /// Epoch and seq of the newest uncommitted transaction. All files that contain it are equal up to that point.
     pub epoch: Epoch,
@@ -96,7 +100,7 @@ pub enum SessionAction {
         id: u64,
         ask: RequestToMaster,
     },
-    /// The session does not need its reservation any more, whether or not it was granted. There is no answer.
+    /// The session does not need its turn any more, whether or not it was granted. There is no answer.
     Release {
         id: u64,
         session: u64,

@@ -6,7 +6,10 @@ use bytes::Bytes;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
+use super::node::UncommittedTail;
 use super::still_cached::RemovedOidsStillCached;
+use super::turns::TurnRequest;
+use super::waiting_notice::ClientThread;
 use crate::types::{CommitId, Epoch, Generation, Oid, Seq};
 
 /// A request to the master. `session` is the connection's number on the asking node.
@@ -24,10 +27,9 @@ pub enum RequestToMaster {
     CommitAgain { commit_id: CommitId, copy: u32 },
     /// Asks for `count` unused oids. Answer: `Oids` or `Refused`.
     NewOids { session: u64, count: u32 },
-    /// Asks for a commit reservation. `touched` is the same as in a commit; None if it is too large. `hold_ms`:
-    /// how long it must last; 0 for the shortest time. Answer: `Reserved`.
-    Reserve { session: u64, touched: Option<RoaringTreemap>, hold_ms: u64 },
-    /// The session does not need its reservation any more.
+    /// Asks for a turn. Answer: `Turn`.
+    Turn(TurnRequest),
+    /// The session does not need its turn any more.
     Release { session: u64 },
     /// The client has found no root and may create one. Answer: `Root`.
     FirstRoot { session: u64 },
@@ -55,6 +57,7 @@ pub struct ForwardedCommit {
     pub touched: Option<RoaringTreemap>,
     /// Oids that a proxy has given to the session from its own block.
     pub claimed: Vec<Oid>,
+    pub thread: Option<ClientThread>,
 }
 
 impl ForwardedCommit {
@@ -62,6 +65,16 @@ impl ForwardedCommit {
     pub fn bytes(&self) -> u64 {
         self.records.iter().map(|(_, record)| record.len() as u64).sum()
     }
+}
+
+/// A session has its turn, or must continue without one.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct TurnGrant {
+    /// The master's newest transaction. The client must be told of all changes up to it before it sends its data.
+    pub seq: Seq,
+    /// The changes that the request has asked for. None if there are none or too many, or the master is older than
+    /// 0.5.0. The session then waits until `seq` is visible.
+    pub tail: Option<UncommittedTail>,
 }
 
 /// The master's answer to a `RequestToMaster`.
@@ -87,9 +100,10 @@ pub enum MasterAnswer {
         copy: u32,
     },
     Oids(Vec<Oid>),
-    /// The session has its reservation. Before the client sends its data, it must be told of all changes up to this
-    /// seq.
-    Reserved(Seq),
+    Turn(TurnGrant),
+    /// The commit or the request for a turn waits for the turn of another session. The real answer follows. Only a
+    /// request that names a `ClientThread` gets this, since older versions do not know it.
+    StillWaiting,
     /// A root exists, and is committed at this seq or before. 0: no root exists, and no other client is creating one.
     Root(Seq),
     /// The client broke a rule, or the outcome cannot be known: close the connection.

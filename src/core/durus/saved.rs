@@ -1,7 +1,7 @@
 //! Serializes sessions, so that another process can continue them. `saved_waits` has their unanswered commands.
 //!
 //! That process may be of another version. So these types are separate from those that sessions work with, and a change
-//! to them needs a new `proxy::core::SAVED_FORMAT`. Clocks and reservations start over.
+//! to them needs a new `proxy::core::SAVED_FORMAT`. Clocks, turns and snapshots start over.
 
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
@@ -13,6 +13,7 @@ use super::saved_waits::unexecuted;
 use super::session::Session;
 use super::sessions::{CommittedSeqWaiter, Sessions};
 use super::unused::UnusedOids;
+use super::waiting_notice::ClientThread;
 use crate::mutants::{self, Mutant};
 use crate::types::{ConnId, Generation, Now, Seq};
 
@@ -27,6 +28,10 @@ pub struct SavedSessions {
 /// `Session::referenced` of each session. Version 0.3.0 neither writes nor reads it.
 #[derive(Default, Serialize, Deserialize)]
 pub struct SavedReferences(Vec<(ConnId, RoaringTreemap)>);
+
+/// `Session::thread` of the sessions that have one. Version 0.4.0 neither writes nor reads it.
+#[derive(Default, Serialize, Deserialize)]
+pub struct SavedThreads(Vec<(ConnId, ClientThread)>);
 
 /// The fields of `ChangeLog`, when every session has read it.
 #[derive(Serialize, Deserialize)]
@@ -104,6 +109,21 @@ impl Sessions {
     pub fn restore_references(&mut self, saved: SavedReferences) {
         for (conn, referenced) in saved.0 {
             self.sessions.entry(conn).and_modify(|session| session.referenced = referenced);
+        }
+    }
+
+    /// Saves the threads that clients have named, which [`Sessions::save`] leaves out.
+    pub fn save_threads(&self) -> SavedThreads {
+        let sessions = self.sessions.iter();
+        SavedThreads(
+            sessions.filter_map(|(conn, session)| Some((*conn, session.thread?))).collect(),
+        )
+    }
+
+    /// Loads the saved threads. To be called after [`Sessions::restore`].
+    pub fn restore_threads(&mut self, saved: SavedThreads) {
+        for (conn, thread) in saved.0 {
+            self.sessions.entry(conn).and_modify(|session| session.thread = Some(thread));
         }
     }
 

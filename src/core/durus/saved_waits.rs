@@ -15,6 +15,7 @@ use super::read_ahead;
 use super::requests::RequestToMaster;
 use super::session::{BulkLoadProgress, CommandAwaitingSeq, CommitInFlight, WaitState};
 use super::sessions::Sessions;
+use super::taking_turns::CommandAwaitingTurn;
 use crate::types::{ConnId, Generation, Now, Oid, Seq};
 
 /// The commands that wait for the cluster, by connection, in serialized form.
@@ -50,6 +51,8 @@ pub(super) fn unexecuted(waiting: Option<&WaitState>) -> Vec<u8> {
     let reading = match waiting {
         Some(WaitState::Sync(reading) | WaitState::Visible(_, reading)) => reading,
         Some(WaitState::FirstRoot { .. }) => &CommandAwaitingSeq::FirstRoot,
+        Some(WaitState::Turn { then: CommandAwaitingTurn::Sync, .. }) => &CommandAwaitingSeq::Sync,
+        Some(WaitState::Turn { .. }) => &CommandAwaitingSeq::Commit,
         _ => return Vec::new(),
     };
     let load = |oid: Oid| [&b"L"[..], &oid.0.to_be_bytes()].concat();
@@ -73,6 +76,7 @@ impl Sessions {
                 waiting,
                 WaitState::Sync(_)
                     | WaitState::Visible(..)
+                    | WaitState::Turn { .. }
                     | WaitState::FirstRoot { .. }
                     | WaitState::Prefetch(_)
                     | WaitState::NewOids { .. }
@@ -135,7 +139,6 @@ impl Sessions {
                         ahead: None,
                         records: Arc::new(records),
                         bytes,
-                        reserved: false,
                         seq: None,
                         said: false,
                     };

@@ -6,14 +6,18 @@ use bytes::{Bytes, BytesMut};
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use super::attempts::StarvationTracker;
+use super::attempts::{SYNCS_MAX, StarvationTracker};
 use super::close::CloseReason;
-use super::hints::SessionConflictHints;
+use super::contention::Contention;
+use super::delayed_syncs::RecentWrites;
 use super::invalidations::{ChangeLog, SessionInvalidations};
 use super::limits::{Limits, ListenerPolicy};
 use super::node::SessionAction;
+use super::snapshots::Snapshot;
 use super::stateless::is_stateless;
+use super::taking_turns::{AskedTurn, CommandAwaitingTurn};
 use super::unused::UnusedOids;
+use super::waiting_notice::ClientThread;
 use crate::mutants::{self, Mutant};
 use crate::types::{ConnId, Epoch, Generation, Now, Oid, Seq};
 use crate::{milestones, shelf};
@@ -38,8 +42,6 @@ pub(super) struct CommitInFlight {
     pub records: Arc<Vec<(Oid, Bytes)>>,
     /// Length of the data, as counted in `commits_waiting_bytes_max`.
     pub bytes: u64,
-    /// The session had a reservation when the data arrived.
-    pub reserved: bool,
     /// The transaction that stores the commit, if known.
     pub seq: Option<Seq>,
     /// The master has answered, so the commit may be acknowledged to the client.
@@ -53,15 +55,11 @@ pub(super) enum WaitState {
     Sync(CommandAwaitingSeq),
     /// This seq must become visible on this node.
     Visible(Seq, CommandAwaitingSeq),
-    /// The data of another session's commit; then this session's `C` is handled.
-    CommitQueue,
-    /// The reservation; then the session syncs, or answers `C`.
-    Reservation {
-        id: u64,
-        then_syncs: bool,
+    /// The turn that the session has asked for. After `wait_ms` it continues without.
+    Turn {
+        then: CommandAwaitingTurn,
+        wait_ms: u64,
     },
-    /// This node's file must contain that seq; then `C` is answered.
-    InFile(Seq),
     /// The master's answer to whether another client creates the first root.
     FirstRoot {
         id: u64,
@@ -163,30 +161,30 @@ pub(super) struct Session {
     pub commit_base: Option<Seq>,
     /// Epoch and seq of the newest uncommitted transaction that the client was told of in the answer to `C`.
     pub commit_ahead: Option<(Epoch, Seq)>,
+    /// The objects of those transactions. The client is told of them again, unless its commit is stored.
+    pub told_ahead: RoaringTreemap,
     /// The uncommitted transactions up to `commit_ahead` changed something that the client may have read.
     pub ahead_touches: bool,
     /// A transaction that made the last commit fail and may not be visible yet: the next sync waits for it.
     pub retry_after: Seq,
-    /// While a sync waits for `retry_after`: the seq for which it would otherwise have waited.
+    /// While a command waits for a transaction that may never be committed: the seq that it really needs.
     pub held_at: Option<Seq>,
     /// When the client's commit command (`C`) was answered.
     pub commit_told: Now,
-    /// How many further commits get a reservation. The next refused commit sets this to `reservations_next`.
-    pub reservations: u32,
-    reservations_next: u32,
-    /// The id of the request for a reservation, until the reservation ends.
-    pub reservation: Option<u64>,
-    /// In its last commit, the client sent its data within `PROMPT_MS` after the answer to `C`.
-    pub prompt: bool,
+    pub turn: Option<AskedTurn>,
+    pub contention: Contention,
+    /// The thread that uses the connection, if the client has named it.
+    pub thread: Option<ClientThread>,
+    /// None before the first sync, and after a handover.
+    pub snapshot: Option<Snapshot>,
     pub attempts: StarvationTracker,
     /// The last commit was refused for lack of disk space.
     pub found_no_space: bool,
     /// The first sync is done.
     pub fresh: bool,
-    /// The next sync asks the master, even if local reads are allowed.
-    pub needs_strict_sync: bool,
-    /// The commits of other sessions that the answer to `C` has named.
-    pub hints: SessionConflictHints,
+    /// This many further syncs ask the master, even if local reads are allowed.
+    pub strict_syncs: u32,
+    pub recent_writes: RecentWrites,
     pub invalid: SessionInvalidations,
     /// The objects that the client loaded, looked for or stored, without those that it was later told to be invalid.
     pub touched: RoaringTreemap,
@@ -223,11 +221,8 @@ pub(super) struct Session {
     pub timer_us: Option<u64>,
 }
 
-/// How many commits a session reserves after a refused one. The number doubles with each refusal, and falls by an
-/// eighth with each unreserved commit that is stored. So it grows if more than about one in six unreserved commits is
-/// refused. Each reservation costs a request to the master, so there should not be more than are useful.
-const RESERVATIONS_MIN: u32 = 2;
-const RESERVATIONS_MAX: u32 = 64;
+/// The next transaction after a conflict sees the newest state, whichever of the following syncs begins it.
+pub(super) const STRICT_SYNCS_AFTER_CONFLICT: u32 = SYNCS_MAX;
 /// How many oids are added to `touched` and `referenced` before their memory is measured again.
 const OIDS_ADDED_MAX: u64 = 1 << 16;
 
@@ -244,19 +239,20 @@ impl Session {
             timed: None,
             commit_base: None,
             commit_ahead: None,
+            told_ahead: RoaringTreemap::new(),
             ahead_touches: false,
             retry_after: Seq(0),
             held_at: None,
             commit_told: now,
-            reservations: 0,
-            reservations_next: RESERVATIONS_MIN,
-            reservation: None,
-            prompt: false,
+            turn: None,
+            contention: Contention::default(),
+            thread: None,
+            snapshot: None,
             attempts: StarvationTracker::default(),
             found_no_space: false,
             fresh: false,
-            needs_strict_sync: true,
-            hints: SessionConflictHints::default(),
+            strict_syncs: 1,
+            recent_writes: RecentWrites::default(),
             invalid: SessionInvalidations::new(log),
             touched: RoaringTreemap::new(),
             referenced: RoaringTreemap::new(),
@@ -316,22 +312,21 @@ impl Session {
 
     /// Records a conflict: a load was invalid, or a commit was aborted or refused.
     pub fn on_conflict(&mut self, now: Now) {
-        self.needs_strict_sync = true;
-        self.hints.on_conflict(now);
+        self.strict_syncs = STRICT_SYNCS_AFTER_CONFLICT;
+        self.recent_writes.on_conflict(now);
     }
 
-    /// Reserves a prompt client's next commits, after a commit was refused because others had changed something.
-    pub fn overtaken(&mut self) {
-        if self.prompt {
-            self.reservations = self.reservations_next;
-            self.reservations_next = (2 * self.reservations_next).min(RESERVATIONS_MAX);
+    /// Records that the session's commit has just become visible, as the newest transaction of `log`.
+    pub fn on_own_commit(&mut self, conn: ConnId, log: &ChangeLog, now: Now) {
+        self.invalid.own_commit(log.last());
+        // The client has dropped these objects and loaded nothing since, so it may load their present state.
+        let told_ahead = std::mem::take(&mut self.told_ahead);
+        if !told_ahead.is_empty() {
+            self.invalid.remove(conn, &told_ahead, log);
         }
-    }
-
-    /// Lowers the number of future reservations, after an unreserved commit was stored.
-    pub fn got_through(&mut self) {
-        self.reservations_next =
-            (self.reservations_next - self.reservations_next.div_ceil(8)).max(RESERVATIONS_MIN);
+        if !mutants::broken(Mutant::SnapshotBeforeOwnCommit) {
+            self.snapshot = Some(Snapshot { seq: log.last(), taken: now });
+        }
     }
 
     /// All that the client may have read; None if it is longer than `bytes_max` when encoded.
@@ -339,8 +334,8 @@ impl Session {
         (self.touched.serialized_size() <= bytes_max).then(|| self.touched.clone())
     }
 
-    /// Whether the client is a stock client, which stops reading a bulk load at the first answer that is not a record.
-    pub fn stops_reading(&self) -> bool {
+    /// Whether the client behaves like a stock client, which stops reading a bulk load at its first failure.
+    pub fn is_stock_client(&self) -> bool {
         self.greeted && !self.pipelines
     }
 

@@ -291,35 +291,21 @@ fn the_answer_to_c_includes_uncommitted_changes() {
 
 #[test]
 fn uncommitted_changes_are_reported_again_if_the_commit_fails() {
-    for outcome in ["given up", "conflict", "cut back"] {
+    for outcome in ["given up", "conflict"] {
         let mut node = Node::with_two();
         node.store.ahead = vec![vec![2], vec![3]];
         node.send(A, b"C");
         assert_eq!(node.sent(A), told(&[2, 3]));
         match outcome {
             "given up" => node.send(A, &[0; 4]),
-            "conflict" => {
+            _ => {
                 node.send(A, &commit_data(&[(1, record(1, b"mine"))]));
                 let (id, _) = node.commit_id();
                 node.conflict(id, &[]);
                 assert_eq!(node.sent(A), b"I");
             }
-            _ => node.sessions.truncated(Seq(11)),
         }
         node.store.ahead.clear();
-        if outcome == "cut back" {
-            node.others_change(&[2]);
-            node.others_change(&[4]);
-            node.send(A, &commit_data(&[(1, record(1, b"mine"))]));
-            let (id, commit) = node.asked_commit();
-            assert_eq!(commit.ahead, None);
-            node.conflict(id, &[]);
-            node.sent(A);
-            node.send(A, b"S");
-            node.sync_all();
-            assert_eq!(node.sent(A), told(&[4]), "another transaction has its number");
-            continue;
-        }
         // The change is not committed yet, so this answer is correct; but it will soon be out of date.
         node.send(A, &load(2));
         assert_eq!(node.sent(A), found(&record(2, b"old")));
@@ -506,7 +492,7 @@ fn a_client_with_many_conflicts_stays_connected_and_one_that_only_takes_oids_doe
         let mut records = vec![(1, record(1, b"mine"))];
         records.extend(oids.iter().map(|oid| (*oid, record(*oid, b"new"))));
         node.send(A, b"C");
-        node.give_reservation();
+        node.give_turn();
         node.send(A, &commit_data(&records));
         let (id, commit_id) = node.commit_id();
         (id, commit_id, records)
@@ -577,7 +563,7 @@ fn complete_commands_are_answered_after_the_client_stops_sending() {
     for said in [&b""[..], b"L\0\0", b"C"] {
         let mut node = Node::with_two();
         node.send(A, said);
-        node.give_reservation();
+        node.give_turn();
         node.sent(A);
         finishes(&mut node);
         assert_eq!(node.closed_for(), CloseReason::Finished, "{said:?}");

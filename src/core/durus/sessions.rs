@@ -41,15 +41,15 @@ use serde::{Deserialize, Serialize};
 
 use super::activity::{ActivityCounters, RecentCommitLatency, RecentOutcomeCounts};
 use super::close::CloseReason;
-use super::commit_queue::CommitTurnQueue;
-use super::hints::DelayedSync;
+use super::contention::LastCollision;
+use super::delayed_syncs::DelayedSync;
 use super::invalidations::ChangeLog;
 use super::limits::{Limits, ListenerPolicy};
 use super::node::SessionAction;
 use super::requests::RequestToMaster;
 use super::session::{CommitInFlight, Session, WaitState};
 use super::still_cached::{RemovedOidCacheScan, RemovedOidsStillCached};
-use crate::delays::{CONFLICT_SHOWN_MS, RESERVATION_WAIT_MS};
+use crate::delays::CONFLICT_SHOWN_MS;
 use crate::mutants::{self, Mutant};
 use crate::types::{BootId, CommitId, ConnId, Generation, Now, Oid, Seq};
 
@@ -70,8 +70,13 @@ pub struct Sessions {
     pub(super) large_commit_bytes: u64,
     boot: BootId,
     pub(super) sessions: BTreeMap<ConnId, Session>,
-    /// The starving session that most recently got a reservation.
-    pub(super) last_reserved: Option<ConnId>,
+    /// The starving session that most recently got an attempt turn.
+    pub(super) last_attempt_turn: Option<ConnId>,
+    pub(super) last_collision: LastCollision,
+    /// The master has changed since the last tick, and knows no turns.
+    pub(super) has_new_master: bool,
+    /// For how long a snapshot can be read. None: snapshot reads are off.
+    pub(super) snapshot_ms_max: Option<u64>,
     /// Number of open connections.
     pub(super) live: usize,
     pub(super) log: ChangeLog,
@@ -90,14 +95,11 @@ pub struct Sessions {
     pub(super) next_round: Vec<CommittedSeqWaiter>,
     /// Syncs that begin when the commit of another session is decided, oldest first.
     pub(super) delayed_syncs: Vec<DelayedSync>,
-    pub(super) commit_queue: CommitTurnQueue,
     pub(super) local_syncs: u64,
     /// Sessions that continue when a seq becomes visible on this node.
     pub(super) visible: BTreeSet<(Seq, ConnId)>,
     /// Sessions whose commit is visible on this node, but whose clients may not be told yet.
     pub(super) settling: BTreeSet<(Seq, ConnId)>,
-    /// Sessions that have their reservation, and continue when this node's file contains a seq.
-    pub(super) in_file: BTreeSet<(Seq, ConnId)>,
     /// Sessions that wait for their next share of work, in order. Some may have ended.
     pub(super) sharing: VecDeque<ConnId>,
     /// Sessions that will continue a load, with the seq as of which it is answered.
@@ -133,7 +135,10 @@ impl Sessions {
             large_commit_bytes: super::LARGE_COMMIT_BYTES,
             boot,
             sessions: BTreeMap::new(),
-            last_reserved: None,
+            last_attempt_turn: None,
+            last_collision: LastCollision::default(),
+            has_new_master: false,
+            snapshot_ms_max: None,
             live: 0,
             log: ChangeLog::new(applied, generation),
             generations: BTreeMap::new(),
@@ -146,11 +151,9 @@ impl Sessions {
             rounds_max: 1,
             next_round: Vec::new(),
             delayed_syncs: Vec::new(),
-            commit_queue: CommitTurnQueue::default(),
             local_syncs: 0,
             visible: BTreeSet::new(),
             settling: BTreeSet::new(),
-            in_file: BTreeSet::new(),
             sharing: VecDeque::new(),
             in_bulk: BTreeSet::new(),
             damaged: BTreeSet::new(),
@@ -178,7 +181,8 @@ impl Sessions {
             out.push(SessionAction::Close { conn, reason });
             return;
         }
-        let session = Session::new(access, now, &self.log);
+        let mut session = Session::new(access, now, &self.log);
+        session.contention.on_cache_changed(self.last_collision, now);
         *self.generations.entry(session.invalid.generation()).or_default() += 1;
         let before = self.sessions.insert(conn, session);
         assert!(before.is_none(), "connection {conn} opened twice");
@@ -264,7 +268,7 @@ impl Sessions {
         self.live == 0
     }
 
-    /// Whether the answer to this Sync, Commit, NewOids, Reserve or FirstRoot still matters. If not, the request can be
+    /// Whether the answer to this Sync, Commit, NewOids, Turn or FirstRoot still matters. If not, the request can be
     /// dropped.
     pub fn outstanding(&self, id: u64) -> bool {
         self.requests.contains_key(&id) || self.rounds.contains_key(&id)
@@ -276,7 +280,7 @@ impl Sessions {
         let timer = self.timers.first().map(|(at, _)| *at);
         let delayed = self.delayed_syncs.first().map(|sync| sync.due_us);
         let at_once = (self.survey.is_some() || self.can_begin_round()).then_some(0);
-        [timer, delayed, at_once, self.commit_queue.due_us()].into_iter().flatten().min()
+        [timer, delayed, at_once].into_iter().flatten().min()
     }
 
     /// The oldest state that a load in progress still reads ([`View::load_before`](super::View::load_before)).
@@ -290,10 +294,9 @@ impl Sessions {
     }
 
     /// Whether [`Sessions::wake`] has something to do although nothing new is visible: a session has waited long enough
-    /// and continues without its reservation or without the transaction it waited for, or it is its turn to commit.
+    /// and continues without its turn, or without the transaction that it has waited for.
     pub fn needs_wake(&self) -> bool {
         self.visible.first().is_some_and(|(seq, _)| *seq == Seq(0))
-            || self.commit_queue.due_us() == Some(0)
     }
 
     /// Closes clients that stalled and sessions that waited too long, and continues the survey after a pack.
@@ -301,14 +304,16 @@ impl Sessions {
         self.continue_survey(out);
         self.resume_delayed_syncs(now, out);
         self.ask_round(out);
-        self.commit_queue.expire(now);
+        if std::mem::take(&mut self.has_new_master) {
+            self.ask_for_turns_again(now, out);
+        }
         while let Some((at, conn)) = self.timers.first().copied() {
             if at > now.mono_us {
                 break;
             }
             let session = self.sessions.get(&conn).expect("a timer has a session");
-            if let Some(WaitState::Reservation { .. } | WaitState::InFile(_)) = session.waiting {
-                self.go_without_reservation(conn, now, out);
+            if let Some(WaitState::Turn { then, .. }) = session.waiting {
+                self.go_without_turn(conn, then, now, out);
                 continue;
             }
             if session.held_at.is_some() {
@@ -367,15 +372,7 @@ impl Sessions {
         let inside = session.commit_base.is_some() || !session.buffer.is_empty();
         let at = match (&session.waiting, inside) {
             _ if session.closed => None,
-            (Some(WaitState::Reservation { .. }), _) if session.attempts.is_reserved() => {
-                Some((session.waiting_since, self.limits.reservation_ms_max()))
-            }
-            (Some(WaitState::InFile(_)), _) if session.attempts.is_reserved() => {
-                Some((session.waiting_since, session.attempts.hold_ms().max(RESERVATION_WAIT_MS)))
-            }
-            (Some(WaitState::Reservation { .. } | WaitState::InFile(_)), _) => {
-                Some((session.waiting_since, RESERVATION_WAIT_MS))
-            }
+            (Some(WaitState::Turn { wait_ms, .. }), _) => Some((session.waiting_since, *wait_ms)),
             (Some(_), _) if session.held_at.is_some() => {
                 Some((session.waiting_since, CONFLICT_SHOWN_MS.min(self.limits.wait_max_ms / 2)))
             }
@@ -492,16 +489,8 @@ impl Sessions {
                 false
             }
             Some(WaitState::Commit(_)) => true,
-            Some(
-                WaitState::NewOids { id, .. }
-                | WaitState::Reservation { id, .. }
-                | WaitState::FirstRoot { id },
-            ) => {
+            Some(WaitState::NewOids { id, .. } | WaitState::FirstRoot { id }) => {
                 self.requests.remove(id);
-                false
-            }
-            Some(WaitState::InFile(seq)) => {
-                self.in_file.remove(&(*seq, conn));
                 false
             }
             Some(WaitState::Visible(seq, _)) => {
@@ -514,7 +503,7 @@ impl Sessions {
             }
             Some(
                 WaitState::Sync(_)
-                | WaitState::CommitQueue
+                | WaitState::Turn { .. }
                 | WaitState::Bulk(_)
                 | WaitState::Told(_)
                 | WaitState::Prefetch(_)
@@ -525,8 +514,7 @@ impl Sessions {
         if let Some(bulk) = session.waiting.as_ref().and_then(WaitState::bulk) {
             self.in_bulk.remove(&(bulk.as_of, conn));
         }
-        self.commit_queue.release(conn);
-        self.release(conn, out);
+        self.release_turn(conn, out);
         self.retime(conn);
         self.live -= 1;
         self.leave_generation(generation);
@@ -572,7 +560,6 @@ impl Sessions {
         self.delayed_syncs.clear();
         self.visible.clear();
         self.settling.clear();
-        self.in_file.clear();
         self.commit_bytes = 0;
     }
 

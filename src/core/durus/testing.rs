@@ -24,6 +24,7 @@ pub struct Store {
     pub damaged: BTreeSet<Oid>,
     /// Objects whose records are not in memory.
     pub evicted: BTreeSet<Oid>,
+    pub is_only_node: bool,
 }
 
 impl CommittedStateView for Store {
@@ -56,8 +57,8 @@ impl CommittedStateView for Store {
         self.acknowledged.unwrap_or(self.applied)
     }
 
-    fn tip(&self) -> Seq {
-        Seq(self.applied.0 + self.ahead.len() as u64)
+    fn is_only_node(&self) -> bool {
+        self.is_only_node
     }
 
     fn has_root(&self) -> bool {
@@ -160,6 +161,11 @@ impl Node {
         self.sessions.data(conn, bytes, self.now, &self.store, &mut self.out);
     }
 
+    pub fn name_thread(&mut self, conn: ConnId, thread: u64) {
+        self.send(conn, &load(0x7fff_fffc << 32 | thread));
+        assert_eq!(self.sent(conn), b"T");
+    }
+
     pub fn run_queued_work(&mut self) {
         self.sessions.run_queued_work(self.now, &self.store, &mut self.out);
     }
@@ -206,7 +212,7 @@ impl Node {
 
     /// One transaction becomes visible.
     pub fn apply(&mut self, records: &[(u64, Bytes)], commit_id: CommitId) {
-        if self.sessions.reads_before().is_some() {
+        if self.sessions.reads_before().is_some() || self.sessions.snapshot_ms_max.is_some() {
             _ = self.store.before.insert(self.store.applied, self.store.records.clone())
         } else {
             self.store.before.clear()
@@ -286,10 +292,9 @@ impl Node {
         }
     }
 
-    /// Grants the reservation if a session asks for one.
-    pub fn give_reservation(&mut self) {
-        if let [SessionAction::Ask { id, ask: RequestToMaster::Reserve { .. } }] = self.asked()[..]
-        {
+    /// Grants the turn if a session asks for one.
+    pub fn give_turn(&mut self) {
+        if let [SessionAction::Ask { id, ask: RequestToMaster::Turn(_) }] = self.asked()[..] {
             self.turn(id, self.store.applied.0);
         }
     }
@@ -300,7 +305,8 @@ impl Node {
     }
 
     pub fn turn(&mut self, id: u64, seq: u64) {
-        self.sessions.reserved(id, Seq(seq), self.now, &self.store, &mut self.out);
+        let grant = TurnGrant { seq: Seq(seq), tail: None };
+        self.sessions.on_turn(id, &grant, self.now, &self.store, &mut self.out);
     }
 
     /// Answers syncs with the newest position until none is out.

@@ -308,7 +308,6 @@ impl Core {
                     self.generations.continue_tail(cx);
                 }
                 Event::Committed => self.apply_committed(),
-                Event::Grown => self.clients.wake_file(cx),
                 Event::Open if self.role.is_open_master() => {}
                 Event::Open => self.role.open(cx),
                 Event::LacksFloor(floor, holder) => self.generations.fetch_floor(floor, holder, cx),

@@ -199,10 +199,6 @@ impl CommittedStateView for SessionCacheView<'_> {
         self.position.acknowledged
     }
 
-    fn tip(&self) -> Seq {
-        self.position.seq
-    }
-
     fn has_root(&self) -> bool {
         self.position.has_root
     }

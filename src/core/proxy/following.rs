@@ -114,7 +114,7 @@ impl Proxy {
             let ProxyRegistration { sessions, loads, .. } = &mut self.enrollment;
             (ping.follows, ping.takes_busy) = (true, true);
             ping.clients = sessions.len() as u64;
-            ping.oldest_seq = sessions.reads_before().unwrap_or(sessions.newest_shown()).0;
+            ping.oldest_seq = sessions.oldest_readable(self.now).0;
             ping.loaded_bytes = loads.report();
             (ping.recent_commits, ping.recent_conflicts) = sessions.recent_outcomes(self.now);
             ping.counted = sessions.report_count(self.nodes.is_counting());
@@ -320,6 +320,9 @@ impl Proxy {
             sessions.end_all(&CloseReason::ProxyForgotten, actions)
         });
         self.enrollment = ProxyRegistration::new(self.enrollment.next_id(), &self.setup);
+        if let Some(max_ms) = self.snapshot_ms_max {
+            self.allow_snapshot_reads(max_ms);
+        }
         self.cache.clear();
         self.resume();
     }

@@ -16,13 +16,14 @@ use super::cache::FeedPosition;
 use super::{Proxy, ProxyLifecycle, Setup};
 use crate::delays::HANDOVER_PATIENCE_MS;
 use crate::durus::{
-    ListenerPolicy, RequestToMaster, SavedReferences, SavedSessions, SavedWaitingCommands,
+    ListenerPolicy, RequestToMaster, SavedReferences, SavedSessions, SavedThreads,
+    SavedWaitingCommands,
 };
 use crate::node::{Action, Input};
 use crate::types::{BootId, Chain, CommitId, ConnId, Epoch, Generation, Now, Oid, Seq};
 
-/// The format version of what [`Proxy::save`] returns: `SavedProxy`, `SavedProxyExtension` and `SavedReferences` in the
-/// encoding of postcard 1. A handover needs the same format version in both processes.
+/// The format version of what [`Proxy::save`] returns: `SavedProxy`, `SavedProxyExtension`, `SavedReferences` and
+/// `SavedThreads` in the encoding of postcard 1. A handover needs the same format version in both processes.
 pub const SAVED_FORMAT: u32 = 1;
 /// The wait for answers ends early if clients send more than this many bytes meanwhile.
 const HELD_BYTES_MAX: usize = 256 << 20;
@@ -114,6 +115,7 @@ impl Proxy {
             SavedProxyExtension { chain, commit_id, proved_from, learned, waits, notices };
         let ((free, lent), (origin, epoch)) = (own.block.save(), self.nodes.cluster());
         let references = own.sessions.save_references();
+        let threads = own.sessions.save_threads();
         let (id, enrolled, incarnation, sessions) =
             (own.id, own.index, self.incarnation, own.sessions.save());
         let saved = SavedProxy {
@@ -131,7 +133,7 @@ impl Proxy {
             sent,
         };
         Ok((
-            postcard::to_extend(&(&saved, appendix, references), Vec::new())
+            postcard::to_extend(&(&saved, appendix, references, threads), Vec::new())
                 .expect("writing to memory"),
             saved.sent.into_keys().collect(),
         ))
@@ -168,7 +170,8 @@ impl Proxy {
             postcard::take_from_bytes(saved).map_err(|_| HandoverError::Invalid)?;
         let (SavedProxyExtension { chain, commit_id, proved_from, learned, waits, notices }, rest) =
             take_optional(rest)?;
-        let (references, _): (SavedReferences, _) = take_optional(rest)?;
+        let (references, rest): (SavedReferences, _) = take_optional(rest)?;
+        let (threads, _): (SavedThreads, _) = take_optional(rest)?;
         let SavedProxy { id, seq, generation, has_root, .. } = saved;
         let mut proxy = Proxy::new(Setup { id, ..setup });
         (proxy.incarnation, proxy.inherited) = (saved.incarnation, saved.sent);
@@ -185,6 +188,7 @@ impl Proxy {
         own.block.restore(saved.free, saved.lent);
         own.sessions.restore(saved.sessions);
         own.sessions.restore_references(references);
+        own.sessions.restore_threads(threads);
         for (id, ended) in notices {
             own.requests.add(
                 id,

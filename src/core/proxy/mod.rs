@@ -100,6 +100,8 @@ pub struct Proxy {
     /// How many syncs went to the followed node.
     forwarded_syncs: u64,
     local_reads: StalenessTracker,
+    /// See [`Proxy::allow_snapshot_reads`].
+    snapshot_ms_max: Option<u64>,
     /// Clients wait here until the proxy has a position.
     startup_queue: StartupQueue,
     pinged: RetryTimer,
@@ -144,8 +146,7 @@ impl ProxyRegistration {
             id,
             index: 0,
             position: None,
-            sessions: Sessions::new(setup.limits.clone(), id, Seq(0), Generation(0))
-                .with_commit_queue(),
+            sessions: Sessions::new(setup.limits.clone(), id, Seq(0), Generation(0)),
             requests: PendingMasterRequests::default(),
             early: BTreeMap::new(),
             loads: PendingLoads::default(),
@@ -173,6 +174,7 @@ impl Proxy {
             confirmations: SyncConfirmer::default(),
             forwarded_syncs: 0,
             local_reads: StalenessTracker::default(),
+            snapshot_ms_max: None,
             startup_queue: StartupQueue::default(),
             pinged: RetryTimer::default(),
             check_due_us: 0,
@@ -194,6 +196,13 @@ impl Proxy {
     /// [`Proxy::set_boot_time_us`] must then be called before each step.
     pub fn allow_local_reads(&mut self, max_staleness_us: u64) {
         self.local_reads = StalenessTracker::new(max_staleness_us);
+    }
+
+    /// Lets a load of a changed object return the version that it had when the client's transaction began, if that was
+    /// less than `max_ms` ago.
+    pub fn allow_snapshot_reads(&mut self, max_ms: u64) {
+        self.snapshot_ms_max = Some(max_ms);
+        self.enrollment.sessions.allow_snapshot_reads(max_ms);
     }
 
     /// Makes a stopping proxy try to leave the cluster also if its node has no master at that moment, or if a client
@@ -356,7 +365,10 @@ impl Proxy {
                     // The first oid is requested even if it is cached: the session then needs an earlier version.
                     let first = oids.first().copied();
                     let only = first.filter(|_| oids.len() == 1);
-                    oids.retain(|oid| Some(*oid) == first || !self.cache.contains(*oid));
+                    let is_present = position.is_some_and(|position| position.seq == as_of);
+                    if is_present || self.snapshot_ms_max.is_none() {
+                        oids.retain(|oid| Some(*oid) == first || !self.cache.contains(*oid));
+                    }
                     if are_optional {
                         loads.add_optional(conn, oids, as_of);
                     } else {

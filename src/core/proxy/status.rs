@@ -51,6 +51,9 @@ pub struct FullStatus {
 pub struct SyncStatus {
     /// The key `max_staleness`; `null` if every sync is confirmed.
     pub max_staleness_us: Option<u64>,
+    /// The key `snapshot_reads`; `null` if a load of a changed object is a conflict.
+    #[serde(default)]
+    pub snapshot_reads_ms: Option<u64>,
     /// Syncs that were answered without asking the cluster.
     pub local: u64,
     /// Syncs that the master and other voters have confirmed directly.
@@ -101,6 +104,7 @@ impl Proxy {
     pub fn full_status(&self) -> FullStatus {
         let syncs = SyncStatus {
             max_staleness_us: self.local_reads.max_staleness_us(),
+            snapshot_reads_ms: self.snapshot_ms_max,
             local: self.enrollment.sessions.local_syncs(),
             direct: self.confirmations.completed,
             forwarded: self.forwarded_syncs,

@@ -10,7 +10,10 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use super::wire::{self, WireError};
-use crate::durus::{ForwardedCommit, MasterAnswer, RemovedOidsStillCached, RequestToMaster};
+use crate::durus::{
+    ClientThread, ForwardedCommit, MasterAnswer, RemovedOidsStillCached, RequestToMaster,
+    TurnGrant, TurnKind, TurnRequest, UncommittedTail,
+};
 use crate::types::{BootId, Epoch, Generation, Oid, Seq};
 
 /// A request from the sessions of one node.
@@ -50,15 +53,15 @@ pub(crate) fn put_request(request: RequestEnvelope) -> pb::ClientRequest {
         RequestToMaster::NewOids { session, count } => {
             PbAsk::NewOids(pb::NewOids { session, count })
         }
-        RequestToMaster::Reserve { session, touched, hold_ms } => {
-            let has_touched = touched.is_some();
-            PbAsk::Reserve(pb::Reserve {
-                session,
-                touched: put_touched(touched.as_ref()),
-                has_touched,
-                hold_ms,
-            })
-        }
+        RequestToMaster::Turn(turn) => PbAsk::Reserve(pb::Reserve {
+            session: turn.session,
+            touched: put_touched(turn.objects.as_ref()),
+            has_touched: turn.objects.is_some(),
+            hold_ms: turn.hold_ms,
+            is_for_commit: turn.kind == TurnKind::Commit,
+            changes_after: turn.changes_after.map(|seq| seq.0),
+            thread: turn.thread.map(|thread| thread.0),
+        }),
         RequestToMaster::Release { session } => PbAsk::Release(pb::Release { session }),
         RequestToMaster::FirstRoot { session } => PbAsk::FirstRoot(pb::FirstRoot { session }),
         RequestToMaster::FreeSession { session } => PbAsk::FreeSession(pb::FreeSession { session }),
@@ -89,6 +92,7 @@ fn put_commit(commit: &ForwardedCommit) -> pb::Commit {
         again: false,
         copy: 0,
         claimed: commit.claimed.iter().map(|oid| oid.0).collect(),
+        thread: commit.thread.map(|thread| thread.0),
     }
 }
 
@@ -133,11 +137,7 @@ pub fn request(request: pb::ClientRequest) -> Result<RequestEnvelope, WireError>
         PbAsk::NewOids(wanted) => {
             RequestToMaster::NewOids { session: wanted.session, count: wanted.count }
         }
-        PbAsk::Reserve(turn) => RequestToMaster::Reserve {
-            session: turn.session,
-            touched: touched(turn.has_touched, &turn.touched)?,
-            hold_ms: turn.hold_ms,
-        },
+        PbAsk::Reserve(turn) => RequestToMaster::Turn(get_turn(&turn)?),
         PbAsk::Release(turn) => RequestToMaster::Release { session: turn.session },
         PbAsk::FirstRoot(wanted) => RequestToMaster::FirstRoot { session: wanted.session },
         PbAsk::FreeSession(gone) => RequestToMaster::FreeSession { session: gone.session },
@@ -156,6 +156,19 @@ pub fn request(request: pb::ClientRequest) -> Result<RequestEnvelope, WireError>
     })
 }
 
+fn get_turn(turn: &pb::Reserve) -> Result<TurnRequest, WireError> {
+    // Before 0.5.0, a commit turn was one without a length.
+    let is_for_commit = turn.is_for_commit || turn.hold_ms == 0;
+    Ok(TurnRequest {
+        session: turn.session,
+        kind: if is_for_commit { TurnKind::Commit } else { TurnKind::Attempt },
+        hold_ms: turn.hold_ms,
+        objects: touched(turn.has_touched, &turn.touched)?,
+        changes_after: turn.changes_after.map(Seq),
+        thread: turn.thread.map(ClientThread),
+    })
+}
+
 fn get_commit(commit: pb::Commit) -> Result<ForwardedCommit, WireError> {
     let records =
         commit.records.into_iter().map(|object| (Oid(object.oid), object.record)).collect();
@@ -169,12 +182,19 @@ fn get_commit(commit: pb::Commit) -> Result<ForwardedCommit, WireError> {
         records: Arc::new(records),
         touched: touched(commit.has_touched, &commit.touched)?,
         claimed: commit.claimed.into_iter().map(Oid).collect(),
+        thread: commit.thread.map(ClientThread),
     })
 }
 
 pub(crate) fn put_reply(reply: ReplyEnvelope) -> pb::ClientReply {
     let ReplyEnvelope { epoch, boot, id, answer } = reply;
     let copy = if let MasterAnswer::SendRecords { copy } = answer { copy } else { 0 };
+    let tail = match &answer {
+        MasterAnswer::Turn(TurnGrant { tail: Some(tail), .. }) => {
+            Some(pb::Tail { epoch: tail.epoch.0, oids: put_oid_set(&tail.oids) })
+        }
+        _ => None,
+    };
     let numbers = |oids: Vec<Oid>| oids.into_iter().map(|oid| oid.0).collect();
     let answer = match answer {
         MasterAnswer::Synced(seq) => PbAnswer::SyncedSeq(seq.0),
@@ -195,13 +215,24 @@ pub(crate) fn put_reply(reply: ReplyEnvelope) -> pb::ClientReply {
         MasterAnswer::SendTouched => PbAnswer::SendTouched(true),
         MasterAnswer::SendRecords { .. } => PbAnswer::SendRecords(true),
         MasterAnswer::Oids(oids) => PbAnswer::Oids(pb::OidGrant { oids: numbers(oids) }),
-        MasterAnswer::Reserved(seq) => PbAnswer::ReservedSeq(seq.0),
+        MasterAnswer::Turn(grant) => PbAnswer::ReservedSeq(grant.seq.0),
+        MasterAnswer::StillWaiting => PbAnswer::StillWaiting(true),
         MasterAnswer::Root(seq) => PbAnswer::RootSeq(seq.0),
         MasterAnswer::Refused(why) => PbAnswer::Refused(why),
         MasterAnswer::RegisterFirst => PbAnswer::RegisterFirst(true),
         MasterAnswer::Done => PbAnswer::Done(true),
     };
-    pb::ClientReply { epoch: epoch.0, boot: boot.0, id, answer: Some(answer), copy }
+    pb::ClientReply { epoch: epoch.0, boot: boot.0, id, answer: Some(answer), copy, tail }
+}
+
+fn get_grant(seq: Seq, tail: Option<pb::Tail>) -> Result<TurnGrant, WireError> {
+    let tail = match tail {
+        Some(tail) => {
+            Some(UncommittedTail { epoch: Epoch(tail.epoch), seq, oids: oid_set(&tail.oids)? })
+        }
+        None => None,
+    };
+    Ok(TurnGrant { seq, tail })
 }
 
 pub fn reply(reply: pb::ClientReply) -> Result<ReplyEnvelope, WireError> {
@@ -216,7 +247,8 @@ pub fn reply(reply: pb::ClientReply) -> Result<ReplyEnvelope, WireError> {
         PbAnswer::SendTouched(_) => MasterAnswer::SendTouched,
         PbAnswer::SendRecords(_) => MasterAnswer::SendRecords { copy: reply.copy },
         PbAnswer::Oids(grant) => MasterAnswer::Oids(oids(grant.oids)),
-        PbAnswer::ReservedSeq(seq) => MasterAnswer::Reserved(Seq(seq)),
+        PbAnswer::ReservedSeq(seq) => MasterAnswer::Turn(get_grant(Seq(seq), reply.tail)?),
+        PbAnswer::StillWaiting(_) => MasterAnswer::StillWaiting,
         PbAnswer::RootSeq(seq) => MasterAnswer::Root(Seq(seq)),
         PbAnswer::Refused(why) => MasterAnswer::Refused(why),
         PbAnswer::RegisterFirst(_) => MasterAnswer::RegisterFirst,
@@ -241,6 +273,15 @@ mod tests {
             records: Arc::new(vec![(Oid(8), Bytes::from_static(b"record"))]),
             touched: touched.clone(),
             claimed: vec![Oid(8)],
+            thread: Some(ClientThread(0)),
+        };
+        let turn = TurnRequest {
+            session: 1,
+            kind: TurnKind::Attempt,
+            hold_ms: 240,
+            objects: None,
+            changes_after: None,
+            thread: None,
         };
         let asks = [
             RequestToMaster::Sync,
@@ -253,8 +294,14 @@ mod tests {
             RequestToMaster::Commit(Arc::new(commit)),
             RequestToMaster::CommitAgain { commit_id: CommitId([9; 16]), copy: 2 },
             RequestToMaster::NewOids { session: 1, count: 2 },
-            RequestToMaster::Reserve { session: 1, touched, hold_ms: 0 },
-            RequestToMaster::Reserve { session: 1, touched: None, hold_ms: 240 },
+            RequestToMaster::Turn(turn.clone()),
+            RequestToMaster::Turn(TurnRequest {
+                kind: TurnKind::Commit,
+                objects: touched,
+                changes_after: Some(Seq(0)),
+                thread: Some(ClientThread(9)),
+                ..turn
+            }),
             RequestToMaster::Release { session: 1 },
             RequestToMaster::FirstRoot { session: 1 },
             RequestToMaster::FreeSession { session: 1 },
@@ -278,7 +325,12 @@ mod tests {
             MasterAnswer::SendTouched,
             MasterAnswer::SendRecords { copy: 2 },
             MasterAnswer::Oids(vec![Oid(5), Oid(6)]),
-            MasterAnswer::Reserved(Seq(7)),
+            MasterAnswer::Turn(TurnGrant { seq: Seq(7), tail: None }),
+            MasterAnswer::Turn(TurnGrant {
+                seq: Seq(7),
+                tail: Some(UncommittedTail { epoch: Epoch(2), seq: Seq(7), oids: [3].into() }),
+            }),
+            MasterAnswer::StillWaiting,
             MasterAnswer::Root(Seq(0)),
             MasterAnswer::Refused("no".into()),
             MasterAnswer::RegisterFirst,

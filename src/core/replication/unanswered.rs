@@ -220,6 +220,7 @@ impl PendingMasterRequests {
                     sessions.send_touched(id, out);
                 }
             }
+            MasterAnswer::StillWaiting => sessions.on_still_waiting(id, out),
             answer => return self.open.remove(&id).map(|_| answer),
         }
         None
@@ -237,7 +238,7 @@ fn is_wanted(id: u64, ask: &RequestToMaster, sessions: &Sessions) -> bool {
         | RequestToMaster::Commit(_)
         | RequestToMaster::CommitAgain { .. }
         | RequestToMaster::NewOids { .. }
-        | RequestToMaster::Reserve { .. }
+        | RequestToMaster::Turn(_)
         | RequestToMaster::FirstRoot { .. } => sessions.outstanding(id),
         RequestToMaster::FreeSession { .. }
         | RequestToMaster::PackSeen(_)

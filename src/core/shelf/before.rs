@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::{Oid, Seq};
 
-/// Greatest number of record offsets that are kept. Beyond it, earlier states cannot be read any more.
+/// Greatest number of record offsets that are kept. Beyond it, the oldest states cannot be read any more.
 const PLACES_MAX: usize = 1_000_000;
 /// Greatest number of record offsets that are dropped in one call.
 const FORGOTTEN_MAX: usize = 4096;
@@ -17,9 +17,9 @@ const FORGOTTEN_MAX: usize = 4096;
 pub(super) struct EarlierVersions {
     /// The oldest state that can be read.
     since: Seq,
-    /// For each object, oldest first: the transaction that replaced it, and its offset before that. None: the offset is
-    /// on the disk (in the saved index, or else the base), or the object did not exist.
-    places: BTreeMap<Oid, VecDeque<(Seq, Option<u64>)>>,
+    /// By object and the transaction that replaced it: the object's offset before that. None: the offset is on the disk
+    /// (in the saved index, or else the base), or the object did not exist.
+    places: BTreeMap<(Oid, Seq), Option<u64>>,
     /// The same entries in the order in which they were added.
     noted: VecDeque<(Seq, Oid)>,
 }
@@ -32,11 +32,11 @@ impl EarlierVersions {
     /// Notes that transaction `seq` has stored an object whose previous version was at `place`.
     pub fn note(&mut self, oid: Oid, seq: Seq, place: Option<u64>) {
         if self.noted.len() == PLACES_MAX {
-            *self = EarlierVersions::new(seq);
+            self.forget_oldest();
         }
-        // Skipped after the reset above, since the state before `seq` cannot be read any more.
+        // A transaction with very many objects has made the state before itself unreadable.
         if seq > self.since {
-            self.places.entry(oid).or_default().push_back((seq, place));
+            self.places.insert((oid, seq), place);
             self.noted.push_back((seq, oid));
         }
     }
@@ -44,15 +44,17 @@ impl EarlierVersions {
     /// Gradually drops the states before the one after transaction `seq`, which are not needed any more.
     pub fn forget(&mut self, seq: Seq) {
         for _ in 0..FORGOTTEN_MAX {
-            let Some((stored, oid)) = self.noted.pop_front_if(|(stored, _)| *stored <= seq) else {
+            if !self.reaches_before(seq.max(self.since)) {
                 break;
-            };
-            self.since = self.since.max(stored);
-            let places = self.places.get_mut(&oid).expect("noted");
-            places.pop_front();
-            if places.is_empty() {
-                self.places.remove(&oid);
             }
+            self.forget_oldest();
+        }
+    }
+
+    fn forget_oldest(&mut self) {
+        if let Some((stored, oid)) = self.noted.pop_front() {
+            self.since = self.since.max(stored);
+            self.places.remove(&(oid, stored));
         }
     }
 
@@ -68,9 +70,8 @@ impl EarlierVersions {
 
     /// The offset of the object as of transaction `seq`, if a later transaction has stored it again.
     pub fn place(&self, oid: Oid, seq: Seq) -> Option<Option<u64>> {
-        let places = self.places.get(&oid)?;
-        let later = places.partition_point(|(stored, _)| *stored <= seq);
-        places.get(later).map(|(_, place)| *place)
+        let mut later = self.places.range((oid, seq.next())..=(oid, Seq(u64::MAX)));
+        later.next().map(|(_, place)| *place)
     }
 }
 
@@ -104,7 +105,7 @@ mod tests {
         assert_eq!(before.place(Oid(1), Seq(7)), Some(Some(700)));
         assert_eq!(before.place(Oid(7), Seq(7)), None);
         assert_eq!(before.place(Oid(8), Seq(7)), Some(None));
-        assert_eq!((before.places.len(), before.noted.len()), (3, 4));
+        assert_eq!((before.places.len(), before.noted.len()), (4, 4));
         before.forget(Seq(20));
         assert!(before.places.is_empty() && before.noted.is_empty() && before.knows(Seq(9)));
     }
@@ -114,12 +115,12 @@ mod tests {
         let mut before = EarlierVersions::new(Seq(0));
         (0..PLACES_MAX as u64).for_each(|oid| before.note(Oid(oid), Seq(1), None));
         assert!(before.knows(Seq(0)) && before.noted.len() == PLACES_MAX);
-        // The limit is reached in the middle of transaction 2: the state before it cannot be read any more, the one
-        // after it can.
         before.note(Oid(0), Seq(2), Some(1));
         before.note(Oid(1), Seq(2), Some(1));
-        assert!(!before.knows(Seq(1)) && before.knows(Seq(2)) && before.noted.is_empty());
-        before.note(Oid(0), Seq(3), Some(2));
-        assert_eq!(before.place(Oid(0), Seq(2)), Some(Some(2)));
+        assert!(!before.knows(Seq(0)) && before.knows(Seq(1)), "only the oldest state is lost");
+        assert_eq!((before.noted.len(), before.places.len()), (PLACES_MAX, PLACES_MAX));
+        assert_eq!(before.place(Oid(0), Seq(1)), Some(Some(1)));
+        before.forget(Seq(0));
+        assert!(before.noted.len() < PLACES_MAX, "the rest of the lost state is dropped");
     }
 }

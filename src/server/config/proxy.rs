@@ -20,6 +20,7 @@ const CACHE_BYTES: u64 = 64 << 20;
 const CLIENTS_MAX: u64 = 16_384;
 const DRAIN: Duration = Duration::from_secs(5);
 const STALENESS_MAX: Duration = Duration::from_secs(3600);
+const SNAPSHOT_READS_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// A proxy's configuration as it is written.
 #[derive(Default, Deserialize)]
@@ -33,6 +34,7 @@ pub struct RawProxy {
     pub cache: Option<ByteSize>,
     pub drain: Option<DurationValue>,
     pub max_staleness: Option<DurationValue>,
+    pub snapshot_reads: Option<DurationValue>,
     pub busy_poll_us: Option<u64>,
     pub listen: RawListen,
     pub listener: Vec<RawListener>,
@@ -57,6 +59,8 @@ pub struct ProxyConfig {
     pub drain: Duration,
     /// The maximum age of the state from which a client's sync is answered. None: the cluster confirms every sync.
     pub max_staleness: Option<Duration>,
+    /// For how long a transaction can read the state in which it began. None: a load of a changed object is a conflict.
+    pub snapshot_reads: Option<Duration>,
     /// As `timing.busy_poll_us` of a node.
     pub busy_poll_us: Option<u64>,
     pub durus: Vec<DurusAddress>,
@@ -120,6 +124,13 @@ impl RawProxy {
                 "is longer than an hour: write a time such as \"100ms\", or \"0s\" to turn local reads off",
             ));
         }
+        let snapshot_reads = self.snapshot_reads.map(|span| span.0).filter(|time| !time.is_zero());
+        if snapshot_reads > Some(SNAPSHOT_READS_MAX) {
+            return Err(invalid(
+                "snapshot_reads",
+                "is longer than a day: write a time such as \"10min\", or \"0s\" to turn snapshot reads off",
+            ));
+        }
         self.limits.clients_max.get_or_insert(CLIENTS_MAX);
         let limits = check_limits(self.limits, 1 + self.nodes.len())?;
         let durus =
@@ -134,6 +145,7 @@ impl RawProxy {
             cache_bytes_max: self.cache.map_or(CACHE_BYTES, |size| size.0),
             drain: self.drain.map_or(DRAIN, |duration| duration.0),
             max_staleness,
+            snapshot_reads,
             busy_poll_us: check_busy_poll("busy_poll_us", self.busy_poll_us)?,
             listeners: ports::check_listeners(self.listener, &durus, &allow, &limits.clients)?,
             durus,

@@ -127,8 +127,9 @@ impl Machine for ProxyDriver {
 pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyError> {
     let signals = ReloadSafeSignals::block();
     let (passed, inherited) = (activation::passed()?, handover::inherit()?);
-    let name = config.name.clone().unwrap_or_else(HostSystemFiles::name);
     let home = config.tls.as_ref().and_then(EnrolmentDirectory::of);
+    let invited_as = home.as_ref().and_then(|home| home.identity().ok()).map(|own| own.name);
+    let name = config.name.clone().or(invited_as).unwrap_or_else(HostSystemFiles::name);
     let logging = telemetry::log::start_for(&config.log, &name, home.is_some())?;
     let (guard, cluster, watch) = guard(&config)?;
     if let Some(trial) = handover::trial() {
@@ -277,6 +278,11 @@ fn core(
         info!(log, "local reads are on: clients may see commits made elsewhere with a delay";
             "max_staleness" => %humantime::format_duration(max_staleness));
         proxy.allow_local_reads(max_staleness.as_micros() as u64);
+    }
+    if let Some(reach) = config.snapshot_reads {
+        info!(log, "snapshot reads are on: transactions read the state in which they began";
+            "snapshot_reads" => %humantime::format_duration(reach));
+        proxy.allow_snapshot_reads(reach.as_millis() as u64);
     }
     Ok(proxy)
 }

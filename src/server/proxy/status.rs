@@ -164,6 +164,12 @@ fn text(report: &ProxyStatusReport) -> String {
         let (limit, local) = (humantime::format_duration(Duration::from_micros(us)), syncs.local);
         format!("reads   may be up to {limit} old (max_staleness); {local} syncs answered locally")
     }));
+    lines.extend(syncs.snapshot_reads_ms.map(|ms| {
+        let limit = humantime::format_duration(Duration::from_millis(ms));
+        format!(
+            "reads   see the state in which their transaction began, for {limit} (snapshot_reads)"
+        )
+    }));
     lines.extend(
         certificate_days_left
             .map(|days| format!("tls     days until the certificate expires: {days}")),

@@ -85,7 +85,7 @@ pub struct Session {
 }
 
 /// The session is at a proxy with `max_staleness`. Its syncs may miss what other servers have acknowledged within that
-/// time, except for its first sync, and the first one after a conflict.
+/// time, except for its first sync, and those that can begin the transaction after a conflict.
 #[derive(Clone, Copy, Debug)]
 pub struct LocalReads {
     /// The same for all sessions of one proxy.

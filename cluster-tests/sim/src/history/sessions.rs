@@ -15,6 +15,10 @@ use super::{
     Time, Violation, broken, tag_text,
 };
 
+/// After a conflict in a load, a stock client syncs once by itself. Its application then aborts, and may do so again
+/// before the next transaction.
+const STRICT_SYNCS_AFTER_CONFLICT: u32 = 3;
+
 /// For each point in time, the newest seq that had been acknowledged to a client.
 pub(super) struct Acknowledgements {
     anywhere: Timeline,
@@ -101,22 +105,25 @@ pub(super) fn check(
         newest: 0,
         below: (u64::MAX, 0),
     };
-    let mut is_strict = true;
+    let mut strict_syncs: u32 = 1;
     for event in &session.events {
-        is_strict |= match &event.what {
+        let is_conflict = match &event.what {
             SessionEventKind::Invalid { .. } => true,
             SessionEventKind::Commit(commit) => {
                 matches!(commit.outcome, Outcome::Conflict | Outcome::GivenUp)
             }
             _ => false,
         };
+        if is_conflict {
+            strict_syncs = STRICT_SYNCS_AFTER_CONFLICT;
+        }
         match &event.what {
             SessionEventKind::Synced { invalid } => {
                 judged.syncs += 1;
                 view.told(invalid);
-                let local_reads = session.local_reads.filter(|_| !is_strict);
+                let local_reads = session.local_reads.filter(|_| strict_syncs == 0);
                 view.floor = view.floor.max(acknowledged.before(event.asked, local_reads));
-                is_strict = false;
+                strict_syncs = strict_syncs.saturating_sub(1);
                 view.looks_again("after a sync")?;
                 view.holds_nothing_taken()?;
             }

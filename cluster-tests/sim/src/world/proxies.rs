@@ -189,8 +189,9 @@ impl World {
         }
     }
 
-    fn with_local_reads(&self, mut core: Proxy) -> Proxy {
+    fn with_read_options(&self, mut core: Proxy) -> Proxy {
         self.options.max_staleness_us.into_iter().for_each(|us| core.allow_local_reads(us));
+        self.options.snapshot_reads_ms.into_iter().for_each(|ms| core.allow_snapshot_reads(ms));
         core
     }
 
@@ -207,7 +208,7 @@ impl World {
             self.count("handover while clients wait");
         }
         let core = Proxy::restore(self.proxy_setup(proxy), &saved).expect("it was just saved");
-        self.running(proxy).core = self.with_local_reads(core);
+        self.running(proxy).core = self.with_read_options(core);
         std::mem::take(&mut self.running(proxy).links)
             .into_values()
             .for_each(|link| self.break_link(link, 3000));
@@ -221,7 +222,7 @@ impl World {
         self.trace.line(format_args!("p{proxy} starts"));
         self.proxies.made += 1;
         let core = Proxy::new(self.proxy_setup(proxy));
-        let core = self.with_local_reads(core);
+        let core = self.with_read_options(core);
         let (life, (inbox, conns, links)) = (self.proxies.made, Default::default());
         self.proxies.all[proxy] = Some(ProxyProcess {
             core,
@@ -383,6 +384,11 @@ impl World {
                 );
             }
             Action::LinkSend { link, message } => {
+                if let Some(Kind::Load(load)) = &message.kind
+                    && Some(load.seq) < self.running(proxy).core.status().seq
+                {
+                    self.count("proxy loads an earlier version");
+                }
                 if let Some(Kind::Follow(follow)) = &message.kind {
                     self.note_follow(proxy, link, (follow.enrolled != 0).then_some(follow.proxy));
                 }

@@ -4,6 +4,8 @@ use super::{Event, World};
 
 /// Time for the cluster to settle and for pulses to be measured, in microseconds.
 const CALM_US: u64 = 1_500_000;
+/// Time for a pack that a client has begun, in microseconds.
+const PACKED_US: u64 = 60_000_000;
 /// A stalled master whose pulses were punctual is fenced within this time, in microseconds.
 const NOTICED_US: u64 = 250_000;
 /// Two stalls: one is too short for an election, and one causes an election only if the master's pulses were punctual.
@@ -22,6 +24,9 @@ impl World {
         if !self.options.pulses || self.options.faults || self.options.hindrance.is_some() {
             return;
         }
+        // The election that ends a pack would be taken for a replacement of the master.
+        let is_packed = self.until(self.now + PACKED_US, |world| !world.ledger.is_packing());
+        assert!(is_packed, "violated Liveness: a pack does not end in a run without faults");
         if self.options.asks_master {
             return self.last_questions();
         }

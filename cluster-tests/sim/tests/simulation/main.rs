@@ -134,6 +134,8 @@ short_and_long!(
     proxies_keep_their_clients_under_faults,
     proxies_in_every_kind_of_run,
     local_reads_keep_their_bound_under_faults,
+    snapshot_reads_show_one_state_under_faults,
+    the_only_node_refuses_no_commit,
     scenarios_in_every_kind_of_run,
     planned_work_under_faults,
     silence_adapts_to_how_punctual_the_master_was,
@@ -200,6 +202,16 @@ fn proxies_keep_their_clients_under_faults(length: Length) {
 fn local_reads_keep_their_bound_under_faults(length: Length) {
     let options = Options { restores: true, ..Options::with_local_reads() };
     length.all_happen(&options, 20, &["proxy's sync answered locally", "restore"]);
+}
+
+fn snapshot_reads_show_one_state_under_faults(length: Length) {
+    let options =
+        Options { restores: true, computed_values: true, ..Options::with_snapshot_reads() };
+    length.all_happen(&options, 20, &["proxy loads an earlier version", "restore"]);
+}
+
+fn the_only_node_refuses_no_commit(length: Length) {
+    length.all_happen(&Options::with_only_node(), 12, &["commit given up by its client"]);
 }
 
 fn proxies_in_every_kind_of_run(length: Length) {

@@ -55,7 +55,10 @@ fn status_beside_a_proxy_shows_the_proxy() {
     let Some(mut hosts) = Hosts::new() else { return };
     let (_first, proxy) = (hosts.serve(), hosts.proxy(0));
     let shown = super::hosts::wait_for("a ready proxy", || hosts.attempt(APP, "packmaster status"));
-    assert!(shown.starts_with("Ready: "), "{shown}");
+    assert!(shown.starts_with("Ready: ") && shown.contains("proxy   proxy1,"), "{shown}");
+    hosts.wait_until(0, "the name of the invitation", |status| {
+        status.proxies.connected.iter().any(|proxy| proxy.name.starts_with("proxy1 ("))
+    });
     proxy.stop();
     let advice = hosts.refuses(APP, "packmaster status", "proxy1 of site does not run");
     hosts

@@ -1,19 +1,19 @@
-//! Several clients of one node compete for object 1, with the master's reservations, in steps of a millisecond.
+//! Several clients of one node compete for object 1, with the master's turns, in steps of a millisecond.
 
 use crate::delays::RESERVATION_MS;
 use crate::durus::testing::*;
 use crate::durus::{
-    RequestToMaster, ReservationQueue, ReservationRequest, SessionAction, SessionHost, SessionKey,
+    ForwardedCommit, QueuedTurn, RequestToMaster, SessionAction, SessionHost, SessionKey, TurnQueue,
 };
-use crate::types::{CommitId, ConnId, NodeId, Oid, Seq};
+use crate::types::{ConnId, NodeId};
 
 /// What a thread waits for.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 enum Awaits {
     Sync,
     Work { until_ms: u64 },
     Changes,
-    Master { id: u64, commit_id: CommitId, base: Seq },
+    Master { id: u64, commit: ForwardedCommit },
 }
 
 /// In each round it syncs all its connections, works, and commits on all of them.
@@ -30,7 +30,7 @@ struct Thread {
 
 struct Contest {
     node: Node,
-    turns: ReservationQueue<u64>,
+    turns: TurnQueue<u64>,
     now_ms: u64,
 }
 
@@ -51,18 +51,14 @@ impl Contest {
         self.serve();
     }
 
-    /// Passes requests for reservations to the master, and answers syncs.
+    /// Passes requests for turns to the master, and answers syncs.
     fn serve(&mut self) {
         self.node.sync_all();
         for action in self.node.asked() {
             match action {
-                SessionAction::Ask {
-                    id,
-                    ask: RequestToMaster::Reserve { session, touched, hold_ms },
-                } => {
-                    let (session, hold_ms) = (key(session), hold_ms.max(RESERVATION_MS));
+                SessionAction::Ask { id, ask: RequestToMaster::Turn(request) } => {
                     let wanted =
-                        ReservationRequest { asker: id, request: id, session, hold_ms, touched };
+                        QueuedTurn { asker: id, id, session: key(request.session), request };
                     self.turns.ask(wanted, self.node.now);
                 }
                 SessionAction::Release { session, asked, .. } => {
@@ -77,7 +73,7 @@ impl Contest {
     fn step(&mut self, thread: &mut Thread) -> bool {
         let (conn, mine) = (thread.conns[thread.at], [(1, record(1, b"mine"))]);
         let answer = self.node.sent(conn);
-        match thread.awaits {
+        match thread.awaits.clone() {
             Awaits::Sync | Awaits::Changes if answer.is_empty() => return false,
             Awaits::Sync => {
                 self.send(conn, &load(1));
@@ -92,24 +88,20 @@ impl Contest {
             }
             Awaits::Changes if answer == told(&[]) => {
                 self.node.send(conn, &commit_data(&mine));
-                let (id, commit_id) = self.node.commit_id();
-                thread.awaits = Awaits::Master { id, commit_id, base: self.node.store.applied };
+                let (id, commit) = self.node.asked_commit();
+                self.turns.end_commit_turn(key(conn.0), id);
+                thread.awaits = Awaits::Master { id, commit };
             }
             Awaits::Changes => {
                 self.send(conn, &[0; 4]);
                 self.next(thread, Awaits::Changes, Awaits::Sync);
             }
-            Awaits::Master { .. }
-                if self.turns.holds_back(
-                    key(conn.0),
-                    &[(Oid(1), record(1, b""))],
-                    &|_| true,
-                    self.node.now,
-                ) =>
+            Awaits::Master { commit, .. }
+                if self.turns.holds_back(key(conn.0), &commit, &|_| true, self.node.now) =>
             {
                 return false;
             }
-            Awaits::Master { id, commit_id, base } => {
+            Awaits::Master { id, commit: ForwardedCommit { commit_id, base, .. } } => {
                 self.turns.end(key(conn.0), id);
                 if self.node.store.applied == base {
                     self.node.apply(&mine, commit_id);
@@ -144,9 +136,9 @@ impl Contest {
 }
 
 /// Runs threads with so many connections and such times of work, for `ms`. With `fast_writers`, clients of other nodes
-/// change the object whenever no session has a reservation.
+/// change the object whenever no session has a turn.
 fn compete(threads: &[(u64, u64)], fast_writers: bool, ms: u64) -> Vec<Thread> {
-    let mut contest = Contest { node: Node::new(), turns: ReservationQueue::default(), now_ms: 0 };
+    let mut contest = Contest { node: Node::new(), turns: TurnQueue::default(), now_ms: 0 };
     let mut ids = (1..).map(ConnId);
     let mut threads = Vec::from_iter(threads.iter().map(|(conns, works_ms)| {
         contest.thread(ids.by_ref().take(*conns as usize).collect(), *works_ms)
@@ -160,10 +152,10 @@ fn compete(threads: &[(u64, u64)], fast_writers: bool, ms: u64) -> Vec<Thread> {
         for thread in &mut threads {
             while contest.step(thread) {}
         }
-        if fast_writers && !contest.turns.is_taken(contest.node.now) {
+        if fast_writers && contest.turns.is_free(contest.node.now) {
             contest.node.others_change(&[1]);
         }
-        if let Some(id) = contest.turns.begin(contest.node.now) {
+        if let Some(id) = contest.turns.begin(contest.node.now).map(|turn| turn.asker) {
             contest.node.turn(id, contest.node.store.applied.0);
         }
         contest.serve();

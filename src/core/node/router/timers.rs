@@ -20,7 +20,7 @@ const TIMERS: [(Deadline, u64); 18] = [
     (|core| core.clients.requests_due_us(), 1000),
     (|core| local_file::follow_due_us(&core.cx), 1000),
     (|core| core.role.handover_due_us(), 1000),
-    (|core| core.role.reservation_due_us(), 1000),
+    (|core| core.role.turn_due_us(), 1000),
     (|core| core.role.first_root_due_us(), 1000),
     (|core| core.role.followers_due_us(&core.cx), 0),
     (|core| core.scrub.scrub_deadline_us(&core.cx), 5000),

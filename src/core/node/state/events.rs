@@ -21,8 +21,6 @@ pub enum Event {
     Durable,
     /// More is committed or acknowledged, or the visible position must be checked again.
     Committed,
-    /// The current file has grown by the master's transactions, committed or not.
-    Grown,
     /// The epoch start of this master is committed.
     Open,
     /// The elected master is missing this position, which the given node has.

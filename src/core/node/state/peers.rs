@@ -7,7 +7,7 @@ use packmaster_proto::control::{CertificateReport, EnrolmentReport, PeerMessage,
 use packmaster_proto::replication::Register;
 use serde::{Deserialize, Serialize};
 
-use crate::durus::{MasterAnswer, SessionHost};
+use crate::durus::{MasterAnswer, SessionHost, TurnGrant};
 use crate::failover::flow::StallDetector;
 use crate::failover::health::{PeerHealthTable, PeerLiveness};
 use crate::failover::watch::WatchAction;
@@ -172,7 +172,7 @@ pub fn is_plausible_answer(from: NodeId, answer: &MasterAnswer, cx: &mut Context
     let known = written.max(cx.file.tip().seq.0);
     let number = match answer {
         MasterAnswer::Synced(seq)
-        | MasterAnswer::Reserved(seq)
+        | MasterAnswer::Turn(TurnGrant { seq, .. })
         | MasterAnswer::Committed(seq)
         | MasterAnswer::Root(seq) => within("seq of an answer", seq.0, known, SEQ_AHEAD_MAX),
         MasterAnswer::Conflict { changed_by, .. } => {

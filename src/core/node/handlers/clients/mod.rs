@@ -74,7 +74,6 @@ impl DurusClientHandler {
 
     /// Updates the sessions after the current file was cut back to `seq`.
     pub fn on_cut(&mut self, seq: Seq, cx: &mut Context) {
-        self.sessions.truncated(seq);
         let applied = cx.file.shelf().indexed();
         self.drop_shown(seq, applied, cx);
     }

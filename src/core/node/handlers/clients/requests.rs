@@ -12,6 +12,7 @@ use bytes::Bytes;
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication as pb;
 
+use crate::control::State;
 use crate::durus::{self, CommitChecker, ReadError, SessionAction, UncommittedTail};
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::clients::DurusClientHandler;
@@ -29,6 +30,7 @@ struct ShelfView<'a> {
     shelf: &'a Shelf,
     damage: &'a DamagedBlockTable,
     checker: &'a CommitChecker,
+    control: &'a State,
     applied: Seq,
     acknowledged: Seq,
 }
@@ -56,8 +58,8 @@ impl durus::CommittedStateView for ShelfView<'_> {
         self.acknowledged
     }
 
-    fn tip(&self) -> Seq {
-        self.shelf.tip().seq
+    fn is_only_node(&self) -> bool {
+        self.control.members().count() == 1
     }
 
     fn has_root(&self) -> bool {
@@ -92,7 +94,14 @@ impl DurusClientHandler {
     ) {
         let (shelf, checker) = (cx.file.shelf(), cx.file.checker());
         let (applied, acknowledged) = (shelf.indexed(), cx.acknowledged.upto());
-        let view = ShelfView { shelf, damage: &cx.damage, checker, applied, acknowledged };
+        let view = ShelfView {
+            shelf,
+            damage: &cx.damage,
+            checker,
+            control: &cx.control,
+            applied,
+            acknowledged,
+        };
         let mut actions = Vec::new();
         call(&mut self.sessions, cx.now, &view, &mut actions);
         self.on_session_actions(actions, cx);
@@ -334,11 +343,6 @@ impl DurusClientHandler {
         self.with_view(cx, |sessions, now, view, actions| {
             sessions.prefetched(conn, now, view, actions)
         });
-    }
-
-    /// Continues the sessions that waited for this node's file to grow.
-    pub fn wake_file(&mut self, cx: &mut Context) {
-        self.with_view(cx, |sessions, now, view, actions| sessions.wake_file(now, view, actions));
     }
 
     /// Gives the next waiting session its share of work. The node does other work between two calls.

@@ -114,7 +114,8 @@ impl Fixture {
                     continue;
                 };
                 let answer = Some(Answer::SyncedSeq(self.core.cx.file.tip().seq.0));
-                let reply = rep::ClientReply { epoch: 9, boot: 11, id, answer, copy: 0 };
+                let reply =
+                    rep::ClientReply { epoch: 9, boot: 11, id, answer, ..Default::default() };
                 let master = if self.core.cx.setup.members.len() > 1 { 2 } else { 1 };
                 out.extend(self.says(master, Kind::ClientReply(reply)));
             }

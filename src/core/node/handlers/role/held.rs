@@ -1,47 +1,76 @@
-//! Commits that the master must delay before it checks them: until another session's reservation ends
-//! (`durus::ReservationQueue`), until it is known which node answers them (`handover`), or until a large commit before
+//! Commits that the master must delay before it checks them: until another session's turn ends
+//! (`durus::TurnQueue`), until it is known which node answers them (`handover`), or until a large commit before
 //! them is built (`large_commits`). Each of these delays is bounded. Also here: clients that wait for the first root of
 //! an empty database.
 
 use std::sync::Arc;
 
-use roaring::RoaringTreemap;
-
-use crate::delays::RESERVATION_MS;
-use crate::durus::{ForwardedCommit, MasterAnswer, ReservationRequest, ReservationStatus};
+use crate::durus::{
+    ClientThread, ForwardedCommit, MasterAnswer, QueuedTurn, TurnGrant, TurnRequest, TurnStatus,
+    UncommittedTail, allowed_turn_ms,
+};
+use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::Role;
 use crate::node::handlers::role::serve::{RequestKey, send_answer, send_sign_of_life};
 use crate::node::state::Context;
 use crate::types::{Oid, Seq};
 
+/// Lets a session continue, and names the changes after `changes_after` if it has asked for them.
+fn send_grant(asker: RequestKey, changes_after: Option<Seq>, cx: &mut Context) {
+    let tip = cx.file.tip();
+    let after = if mutants::broken(Mutant::TurnNamesOnlyUncommitted) {
+        Some(cx.file.committed())
+    } else {
+        changes_after
+    };
+    let oids = after.and_then(|after| cx.file.checker().changed_after(after));
+    let tail = oids.map(|oids| UncommittedTail { epoch: tip.epoch, seq: tip.seq, oids });
+    send_answer(asker, MasterAnswer::Turn(TurnGrant { seq: tip.seq, tail }), cx);
+}
+
+/// Answers a repeated request that must still wait.
+fn send_still_waiting(asker: RequestKey, thread: Option<ClientThread>, cx: &mut Context) {
+    match thread {
+        Some(_) => send_answer(asker, MasterAnswer::StillWaiting, cx),
+        None => send_sign_of_life(asker, cx),
+    }
+}
+
 impl Role {
-    /// A session asks for a reservation. `poll_held` grants it.
-    pub(super) fn on_reserve(
+    /// A session asks for a turn. `poll_held` grants it.
+    pub(super) fn on_turn_request(
         &mut self,
         asker: RequestKey,
-        session: u64,
-        touched: Option<RoaringTreemap>,
-        hold_ms: u64,
+        request: TurnRequest,
         cx: &mut Context,
     ) {
         let Some(master) = self.master() else { return };
-        let hold_ms = hold_ms.min(cx.setup.limits.reservation_ms_max()).max(RESERVATION_MS);
-        let (request, session) = (asker.id, asker.session(session));
-        let reservation = ReservationRequest { asker, request, session, hold_ms, touched };
-        match master.reservations.ask(reservation, cx.now) {
-            ReservationStatus::New => {}
-            ReservationStatus::Waiting => send_sign_of_life(asker, cx),
-            ReservationStatus::Granted => {
-                send_answer(asker, MasterAnswer::Reserved(cx.file.tip().seq), cx)
-            }
+        let TurnRequest { changes_after, thread, .. } = request;
+        let max_ms = cx.setup.limits.turn_ms_max().min(cx.settings.turn_ms_max);
+        let Some(hold_ms) = allowed_turn_ms(&request, max_ms) else {
+            return send_grant(asker, changes_after, cx);
+        };
+        let session = asker.session(request.session);
+        let request = TurnRequest { hold_ms, ..request };
+        match master.turns.ask(QueuedTurn { asker, id: asker.id, session, request }, cx.now) {
+            TurnStatus::Queued => {}
+            TurnStatus::StillWaiting => send_still_waiting(asker, thread, cx),
+            TurnStatus::MayContinue => send_grant(asker, changes_after, cx),
         }
     }
 
-    /// Ends the reservation that the session requested before this request, since the session no longer needs it.
-    pub fn release(&mut self, asker: &RequestKey, session: u64) {
+    /// Ends the turn that the session requested before this request, since the session no longer needs it.
+    pub fn end_turn(&mut self, asker: &RequestKey, session: u64) {
         if let Some(master) = self.master() {
-            master.reservations.end(asker.session(session), asker.id);
+            master.turns.end(asker.session(session), asker.id);
         }
+    }
+
+    /// Answers a repeated request for a commit that is delayed.
+    pub(super) fn answer_held(&mut self, asker: RequestKey, cx: &mut Context) {
+        let Some(master) = self.master() else { return };
+        let held = master.held.iter().find(|(held, _)| *held == asker);
+        send_still_waiting(asker, held.and_then(|(_, commit)| commit.thread), cx);
     }
 
     /// Keeps the commit if it must be delayed. Otherwise returns it.
@@ -56,10 +85,15 @@ impl Role {
         let session = asker.session(commit.session);
         let exists = |oid| cx.file.shelf().contains(oid);
         let is_free = !handing_over && master.preparing.is_none();
-        if is_free && !master.reservations.holds_back(session, &commit.records, &exists, now) {
+        if is_free && !master.turns.holds_back(session, &commit, &exists, now) {
             return Some(commit);
         }
-        master.held_for_other_reason |= !is_free;
+        if is_free {
+            // The data has arrived, and other commits must not wait for an attempt turn because this one does.
+            master.turns.end_commit_turn(session, asker.id);
+        } else {
+            master.held_for_other_reason = true;
+        }
         master.held.push((asker, commit));
         None
     }
@@ -99,49 +133,47 @@ impl Role {
         }
     }
 
-    /// When the present reservation expires, in microseconds of the monotonic clock. None if there is no reservation,
-    /// or if no commit or session waits for its end.
-    pub fn reservation_due_us(&self) -> Option<u64> {
+    /// When a turn ends or may begin, in microseconds of the monotonic clock.
+    pub fn turn_due_us(&self) -> Option<u64> {
         let Role::Master(master) = self else { return None };
-        let lapses = master.reservations.lapses_us();
-        lapses.filter(|_| !master.held.is_empty() || master.reservations.anybody_waits())
+        master.turns.due_us()
     }
 }
 
 impl Role {
-    /// Checks the delayed commits. Then grants the next session its reservation, and notifies its client of all these
-    /// commits.
+    /// Checks the delayed commits. Then grants the next turn, whose client is told of all these commits.
     pub fn poll_held(&mut self, cx: &mut Context) {
         if !self.poll_handover(cx) {
             return;
         }
-        let now = cx.now;
-        let Some(master) = self.master().filter(|master| master.preparing.is_none()) else {
-            return;
-        };
-        let may_continue = std::mem::take(&mut master.held_for_other_reason);
-        if master.reservations.is_taken(now) && !may_continue {
-            return;
+        // A delayed commit may be large, and is being built then. If a turn began meanwhile, that commit would be
+        // delayed again, and built again after that.
+        while let Some(master) = self.master().filter(|master| master.preparing.is_none()) {
+            let is_other_reason_over = std::mem::take(&mut master.held_for_other_reason);
+            if master.turns.take_ended(cx.now) || is_other_reason_over {
+                self.check_held(cx);
+                continue;
+            }
+            if let Some(turn) = master.turns.begin(cx.now) {
+                send_grant(turn.asker, turn.request.changes_after, cx);
+            }
+            break;
         }
+    }
+
+    fn check_held(&mut self, cx: &mut Context) {
+        let Some(master) = self.master() else { return };
         let mut held = std::mem::take(&mut master.held);
         // The next process of the node may have given the same oids to other sessions.
         held.retain(|(asker, _)| master.has_registered(asker));
         // The commit for which the others have waited goes first.
-        let reserved = master.reservations.last_session();
-        held.sort_by_key(|(asker, commit)| Some(asker.session(commit.session)) != reserved);
+        held.sort_by_key(|(asker, commit)| {
+            !master.turns.was_granted_to(asker.session(commit.session))
+        });
         for (asker, commit) in held {
             if let Err(why) = self.on_commit(asker, commit, cx) {
                 slog::warn!(cx.log, "can't check a delayed commit"; "why" => why.why());
             }
-        }
-        let tip = cx.file.tip().seq;
-        // One of the delayed commits may be large, and is being built now. If a reservation began now, that commit
-        // would be delayed again, and built again after that.
-        let Some(master) = self.master().filter(|master| master.preparing.is_none()) else {
-            return;
-        };
-        if let Some(asker) = master.reservations.begin(now) {
-            send_answer(asker, MasterAnswer::Reserved(tip), cx);
         }
     }
 }

@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::delays::RetryTimer;
 use crate::durus::{
-    FileOidBounds, ForwardedCommit, MasterAnswer, OidPool, ReservationQueue, RootCreationArbiter,
-    SessionHost,
+    FileOidBounds, ForwardedCommit, MasterAnswer, OidPool, RootCreationArbiter, SessionHost,
+    TurnQueue,
 };
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::Role;
@@ -82,12 +82,12 @@ pub struct Master {
     pub(super) pack_asked: RetryTimer,
     pub(super) opened_at: Option<Now>,
     pub(super) handover: HandoverCommitHold,
-    pub(super) reservations: ReservationQueue<RequestKey>,
+    pub(super) turns: TurnQueue<RequestKey>,
     /// Decides which client creates the root of a new, empty database.
     pub(super) first_root: RootCreationArbiter<RequestKey>,
     /// Commits that are checked later: see `held`.
     pub(super) held: Vec<(RequestKey, Arc<ForwardedCommit>)>,
-    /// Some held commits were delayed for a reason other than the reservation, and need not wait for its end.
+    /// Some held commits were delayed for a reason other than a turn, and need not wait for its end.
     pub(super) held_for_other_reason: bool,
     /// The large commit that is being built. Other commits wait for it.
     pub(super) preparing: Option<LargeCommit>,
@@ -128,7 +128,7 @@ impl Master {
             pack_asked: RetryTimer::default(),
             opened_at: None,
             handover: HandoverCommitHold::default(),
-            reservations: ReservationQueue::default(),
+            turns: TurnQueue::default(),
             first_root: RootCreationArbiter::default(),
             held: Vec::new(),
             held_for_other_reason: false,

@@ -250,9 +250,9 @@ impl Role {
         let registered =
             OidHolderRegistration { boot, node: from, incarnation, told, still_cached, revived };
         // Reservations of an earlier process or incarnation have ended.
-        master.reservations.retain(|reservation| {
-            reservation.asker.holder() != holder || registered.has_sent(&reservation.asker)
-        });
+        master
+            .turns
+            .retain(|turn| turn.asker.holder() != holder || registered.has_sent(&turn.asker));
         master.registered.insert(holder, registered);
         let revoked = revoked.into_iter().map(|(session, oids)| wire::put_pool(session, oids));
         let (epoch, revoked) = (master.epoch.0, revoked.collect());

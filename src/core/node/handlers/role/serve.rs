@@ -82,7 +82,7 @@ pub(super) fn send_answer(to: RequestKey, answer: MasterAnswer, cx: &mut Context
 }
 
 /// Sends a proxy a keepalive for a repeated request that must still wait. A proxy that gets no answers leaves its node,
-/// and its sessions lose their reservations. No request has the answer's number, 0, so it has no other effect.
+/// and its sessions lose their turns. No request has the answer's number, 0, so it has no other effect.
 pub(super) fn send_sign_of_life(to: RequestKey, cx: &mut Context) {
     if matches!(to.holder(), SessionHost::Proxy(_)) {
         send_answer(RequestKey { id: 0, ..to }, MasterAnswer::Done, cx);
@@ -135,7 +135,7 @@ impl Role {
                     master.in_flight.insert(seq, asker);
                 }
             }
-            None if self.is_held(&asker) => send_sign_of_life(asker, cx),
+            None if self.is_held(&asker) => self.answer_held(asker, cx),
             // The commit did not arrive, or was in conflict. The master decides when it has the whole commit again.
             None => send_answer(asker, MasterAnswer::SendRecords { copy }, cx),
         }
@@ -299,7 +299,7 @@ impl Role {
         };
         let verdict = self.decide_commit(&asker, &request, &commit, cx)?;
         if verdict != CommitVerdict::SendTouched {
-            self.release(&asker, commit.session);
+            self.end_turn(&asker, commit.session);
         }
         let answer = match verdict {
             CommitVerdict::Accept if !self.has_space_for(&commit, cx) => {
@@ -402,7 +402,7 @@ impl Role {
             return Ok(());
         }
         match ask {
-            RequestToMaster::Commit(_) if self.is_held(&asker) => send_sign_of_life(asker, cx),
+            RequestToMaster::Commit(_) if self.is_held(&asker) => self.answer_held(asker, cx),
             RequestToMaster::Commit(commit) => {
                 // No client can know of transactions that the master does not have. With a base after the master's tip,
                 // the commit could overwrite changes that its client has not seen.
@@ -455,18 +455,16 @@ impl Role {
             RequestToMaster::FirstRoot { session } => {
                 master.first_root.ask(asker, asker.session(session), now);
             }
-            RequestToMaster::Reserve { session, touched, hold_ms } => {
-                self.on_reserve(asker, session, touched, hold_ms, cx);
-            }
+            RequestToMaster::Turn(request) => self.on_turn_request(asker, request, cx),
             RequestToMaster::Release { session } => {
-                self.release(&asker, session);
+                self.end_turn(&asker, session);
                 send_answer(asker, MasterAnswer::Done, cx);
             }
             RequestToMaster::FreeSession { session } => {
                 let session = asker.session(session);
                 master.oids.free(session);
                 master.first_root.end(session);
-                master.reservations.end(session, asker.id);
+                master.turns.end(session, asker.id);
                 send_answer(asker, MasterAnswer::Done, cx);
             }
             _ => unreachable!("only requests that concern a session come here"),

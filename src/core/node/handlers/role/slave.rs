@@ -484,7 +484,6 @@ impl Role {
             self.acknowledge(cx);
         }
         cx.emit(Event::Committed);
-        cx.emit(Event::Grown);
         outcome
     }
 
@@ -546,7 +545,6 @@ impl Role {
         // Acknowledge even if the transaction was wrong: the master must learn that this node has kept none of it.
         self.acknowledge(cx);
         cx.emit(Event::Committed);
-        cx.emit(Event::Grown);
         outcome
     }
 }

@@ -112,7 +112,7 @@ fn second_answers(asked: Kind, tip: Seq) -> Option<Kind> {
         }
         Kind::ClientRequest(ClientRequest { id, ask: Some(Ask::Sync(_)), .. }) => {
             let answer = Some(Answer::SyncedSeq(tip.0));
-            Some(Kind::ClientReply(ClientReply { epoch, boot, id, answer, copy: 0 }))
+            Some(Kind::ClientReply(ClientReply { epoch, boot, id, answer, ..Default::default() }))
         }
         _ => None,
     }

@@ -250,7 +250,7 @@ fn turn(id: u64, session: u64, touched: Option<u64>) -> Message {
     RoaringTreemap::from_iter(touched).serialize_into(&mut bytes).unwrap();
     let has_touched = touched.is_some();
     let touched = bytes.into();
-    asks(21, id, Ask::Reserve(pb::Reserve { session, touched, has_touched, hold_ms: 0 }))
+    asks(21, id, Ask::Reserve(pb::Reserve { session, touched, has_touched, ..Default::default() }))
 }
 
 fn long_turn(id: u64, session: u64, touched: Option<u64>, hold_ms: u64) -> Message {
@@ -273,12 +273,12 @@ fn answers(actions: Vec<Action>) -> Vec<(u64, Answer)> {
 }
 
 #[test]
-fn a_reservation_delays_commits_that_would_conflict_with_it() {
+fn a_turn_delays_commits_that_would_conflict_with_it() {
     let mut core = two_sessions();
     let base = core.cx.file.tip().seq;
     let out = hears(&mut core, at(2), 2, turn(3, 3, Some(1)));
     assert_eq!(answers(out), [(3, Answer::ReservedSeq(base.0))]);
-    // The next reservation waits, and so does a commit that stores what the first session may have read. Other commits
+    // The next turn waits, and so does a commit that stores what the first session may have read. Other commits
     // do not wait.
     assert_eq!(answers(hears(&mut core, at(3), 2, turn(4, 4, None))), []);
     let (one, other) = (stores(5, 5, &[1], base), stores(6, 6, &[0], base));
@@ -289,18 +289,14 @@ fn a_reservation_delays_commits_that_would_conflict_with_it() {
     // The node asks for the delayed commit again, by its id only. The master has it.
     let again = pb::Commit { commit_id: vec![5; 16].into(), again: true, ..pb::Commit::default() };
     assert_eq!(answers(hears(&mut core, at(5), 2, asks(21, 5, Ask::Commit(again)))), []);
-    // The first session's commit ends its reservation. Then the delayed commit is checked, and is in conflict.
+    // The first session's commit ends its turn. Then the delayed commit is checked, and is in conflict.
     let out = hears(&mut core, at(6), 2, stores(7, 3, &[1], base.next()));
     assert_eq!(core.cx.file.tip().seq, base.next().next());
     let [(5, Answer::Conflict(_)), (4, Answer::ReservedSeq(seq))] = answers(out)[..] else {
         panic!()
     };
-    assert_eq!(
-        Seq(seq),
-        core.cx.file.tip().seq,
-        "the client of the next reservation is told of all that"
-    );
-    // The session gives up its reservation, and no commit is delayed any more.
+    assert_eq!(Seq(seq), core.cx.file.tip().seq, "the client of the next turn is told of all that");
+    // The session gives up its turn, and no commit is delayed any more.
     let over = asks(21, 8, Ask::Release(pb::Release { session: 4 }));
     assert_eq!(answers(hears(&mut core, at(7), 2, over)), [(8, Answer::Done(true))]);
     let before = core.cx.file.tip().seq;
@@ -309,16 +305,13 @@ fn a_reservation_delays_commits_that_would_conflict_with_it() {
 }
 
 #[test]
-fn an_unused_reservation_expires() {
+fn an_unused_turn_expires() {
     let mut core = two_sessions();
     let base = core.cx.file.tip().seq;
     hears(&mut core, at(2), 2, turn(3, 3, None));
     hears(&mut core, at(3), 2, stores(4, 4, &[1], base));
     hears(&mut core, at(4), 2, turn(5, 5, None));
-    assert_eq!(
-        (core.cx.file.tip().seq, core.role.reservation_due_us()),
-        (base, Some(at(32).mono_us))
-    );
+    assert_eq!((core.cx.file.tip().seq, core.role.turn_due_us()), (base, Some(at(32).mono_us)));
     let mut tick = |ms| {
         core.cx.now = at(ms);
         core.role.poll_held(&mut core.cx);
@@ -329,10 +322,10 @@ fn an_unused_reservation_expires() {
     assert_eq!((said, tip), (vec![(5, Answer::ReservedSeq(tip.0))], base.next()));
 }
 
-/// The node of the session may have died, so only the master can end the reservation.
+/// The node of the session may have died, so only the master can end the turn.
 #[test]
-fn a_reservation_lasts_as_long_as_requested_up_to_a_limit() {
-    for (asked_ms, lasts_ms) in [(700, 700), (u64::MAX, 30_000)] {
+fn a_turn_lasts_as_long_as_requested_up_to_a_limit() {
+    for (asked_ms, lasts_ms) in [(700, 700), (60_000, 30_000)] {
         let mut core = two_sessions();
         let base = core.cx.file.tip().seq;
         hears(&mut core, at(2), 2, long_turn(3, 3, None, asked_ms));
@@ -350,10 +343,38 @@ fn a_reservation_lasts_as_long_as_requested_up_to_a_limit() {
     }
 }
 
-/// Otherwise it would wait for the end of its own reservation, and then lose against the commits that have waited for
+#[test]
+fn a_repeated_commit_that_names_its_thread_is_told_that_it_still_waits() {
+    for thread in [Some(5), None] {
+        let mut core = two_sessions();
+        let base = core.cx.file.tip().seq;
+        hears(&mut core, at(2), 2, long_turn(3, 3, None, 5000));
+        let Message::ClientRequest(mut request) = stores(4, 4, &[1], base) else { panic!() };
+        let Some(Ask::Commit(commit)) = &mut request.ask else { panic!() };
+        commit.thread = thread;
+        let mut ask =
+            |ms| answers(hears(&mut core, at(ms), 2, Message::ClientRequest(request.clone())));
+        assert_eq!(ask(3), []);
+        assert_eq!(ask(303), Vec::from_iter(thread.map(|_| (4, Answer::StillWaiting(true)))));
+    }
+}
+
+#[test]
+fn no_commit_waits_if_turns_are_turned_off() {
+    let mut core = two_sessions();
+    let texts = [("turn.max".to_owned(), "0s".to_owned())].into();
+    core.cx.settings = crate::control::settings::Settings::from_texts(&texts);
+    let base = core.cx.file.tip().seq;
+    let out = hears(&mut core, at(2), 2, long_turn(3, 3, None, 5000));
+    assert_eq!(answers(out), [(3, Answer::ReservedSeq(base.0))]);
+    hears(&mut core, at(3), 2, stores(4, 4, &[1], base));
+    assert_eq!(core.cx.file.tip().seq, base.next());
+}
+
+/// Otherwise it would wait for the end of its own turn, and then lose against the commits that have waited for
 /// it.
 #[test]
-fn a_reserved_commit_that_was_delayed_for_another_reason_goes_first() {
+fn a_commit_with_a_turn_that_was_delayed_for_another_reason_goes_first() {
     let mut core = two_sessions();
     let base = core.cx.file.tip().seq;
     hears(&mut core, at(2), 2, long_turn(3, 3, Some(1), 5000));
@@ -380,7 +401,7 @@ fn delayed_commits_of_an_ended_process_are_dropped() {
     let over = asks(31, 2, Ask::Release(pb::Release { session: 1 }));
     hears(&mut core, at(5), 3, over);
     assert_eq!((core.cx.file.tip().seq, core.role.master().unwrap().held.len()), (base, 0));
-    // Its reservation ends, too.
+    // Its turn ends, too.
     let turn = |session| Ask::Reserve(pb::Reserve { session, ..pb::Reserve::default() });
     hears(&mut core, at(6), 2, asks(22, 1, turn(7)));
     hears(&mut core, at(7), 3, asks(31, 3, turn(1)));
@@ -581,10 +602,10 @@ fn a_large_commit_is_built_in_steps_and_others_wait_for_it() {
     );
 }
 
-/// Regression: another session's reservation began while the commit was being built. The commit
+/// Regression: another session's turn began while the commit was being built. The commit
 /// was delayed because of that, built again, and never stored.
 #[test]
-fn no_reservation_begins_while_a_large_commit_is_built() {
+fn no_turn_begins_while_a_large_commit_is_built() {
     let mut core = two_sessions();
     let base = core.cx.file.tip().seq;
     hears(&mut core, at(2), 2, turn(3, 4, None));

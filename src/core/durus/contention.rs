@@ -1,0 +1,94 @@
+//! Decides which commits of a session take a commit turn (`turns`).
+//!
+//! In a cluster of one node, all do. Elsewhere a turn costs a round trip to the master, so a session takes turns only
+//! while it is *contended*. That begins when its commit is refused, or when others change its cache shortly after a
+//! refusal in the same process. It ends after some commits in a row during which nobody has changed its cache. Each
+//! refusal multiplies that number, so that rare changes cause few refusals as well.
+
+use serde::{Deserialize, Serialize};
+
+use crate::delays::{COMMIT_TURN_MS_MAX, CONTENTION_MS, PROMPT_MS, RESERVATION_MS};
+use crate::types::Now;
+
+/// Bounds for the number of commits after which a session stops taking turns.
+const TURNS_MIN: u32 = 8;
+const TURNS_MAX: u32 = 512;
+/// The factor by which each refusal raises that number. It is halved after `TURNS_MAX` commits without a turn.
+const GROWTH: u32 = 4;
+/// A turn lasts this many times as long as the session's last commit, which has included a round trip to the master.
+const COMMITS_PER_TURN: u64 = 2;
+
+/// When the commits of a node's or a proxy's sessions have last got in each other's way.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub(super) struct LastCollision(Option<Now>);
+
+impl LastCollision {
+    pub fn note(&mut self, now: Now) {
+        self.0 = Some(now);
+    }
+
+    pub fn is_recent(self, now: Now) -> bool {
+        self.0.is_some_and(|at| now.since_ms(at) < CONTENTION_MS)
+    }
+}
+
+/// Whether one session's next commit takes a turn, and for how long.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Contention {
+    /// How many further commits take a turn, unless the client's cache is changed again.
+    turns_left: u32,
+    /// What the last refusal has set `turns_left` to; 0 before the first one.
+    turns_after_refusal: u32,
+    commits_without_turn: u32,
+    /// How long the last commit has waited for its outcome.
+    last_commit_ms: u64,
+    /// In its last commit, the client needed longer than a turn to send its data. Others would wait in vain.
+    is_slow: bool,
+}
+
+impl Contention {
+    /// The master has refused a commit because of another one.
+    pub fn on_refused(&mut self) {
+        self.turns_after_refusal = (GROWTH * self.turns_after_refusal).clamp(TURNS_MIN, TURNS_MAX);
+        self.turns_left = self.turns_after_refusal;
+        self.commits_without_turn = 0;
+    }
+
+    /// Others have changed the client's cache, or may soon because the client is new.
+    pub fn on_cache_changed(&mut self, collision: LastCollision, now: Now) {
+        if self.turns_left > 0 || collision.is_recent(now) {
+            self.turns_left = self.turns_after_refusal.max(TURNS_MIN);
+        }
+    }
+
+    /// The client has sent its data, or aborted, `after_ms` after the answer to `C`.
+    pub fn on_data(&mut self, after_ms: u64, is_only_node: bool) {
+        self.is_slow = after_ms >= self.turn_ms(is_only_node);
+    }
+
+    pub fn on_outcome(&mut self, after_ms: u64) {
+        self.last_commit_ms = after_ms;
+    }
+
+    /// Counts a commit that begins. Returns the length of its turn, if it takes one.
+    pub fn next_turn_ms(&mut self, is_only_node: bool) -> Option<u64> {
+        let is_contended = self.turns_left > 0;
+        if is_contended {
+            self.turns_left -= 1;
+        } else {
+            self.commits_without_turn = (self.commits_without_turn + 1) % TURNS_MAX;
+            if self.commits_without_turn == 0 {
+                self.turns_after_refusal /= 2;
+            }
+        }
+        ((is_contended || is_only_node) && !self.is_slow).then(|| self.turn_ms(is_only_node))
+    }
+
+    fn turn_ms(&self, is_only_node: bool) -> u64 {
+        if is_only_node {
+            return COMMIT_TURN_MS_MAX;
+        }
+        (COMMITS_PER_TURN * self.last_commit_ms + PROMPT_MS)
+            .clamp(RESERVATION_MS, COMMIT_TURN_MS_MAX)
+    }
+}

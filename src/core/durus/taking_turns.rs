@@ -1,0 +1,288 @@
+//! The session's side of turns (`turns` is the master's).
+//!
+//! A session asks for a commit turn before it answers `C` (`contention`), and for an attempt turn before it syncs
+//! (`attempts`). It tells its client of all changes up to the turn. The master ends the turn when it gets the commit.
+//! The session releases the turn if the client aborts the commit, syncs again or leaves.
+
+use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
+
+use super::close::CloseReason;
+use super::commands::TOUCHED_ALONG_BYTES_MAX;
+use super::node::{CommittedStateView, SessionAction};
+use super::requests::{RequestToMaster, TurnGrant};
+use super::session::{CommandAwaitingSeq, WaitState};
+use super::sessions::Sessions;
+use super::turns::{TurnKind, TurnRequest};
+use crate::delays::{COMMIT_TURN_MS_MAX, RESERVATION_WAIT_MS};
+use crate::mutants::{self, Mutant};
+use crate::types::{ConnId, Now, Oid, Seq};
+
+/// A session waits for a commit turn as long as this many turns may last, and then commits without one.
+const TURNS_WAITED_MAX: u64 = 4;
+
+/// The turn that a session has asked for, until it ends.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct AskedTurn {
+    /// The id of the request.
+    pub id: u64,
+    pub kind: TurnKind,
+}
+
+/// The command that a session answers when it has its turn.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum CommandAwaitingTurn {
+    Sync,
+    Commit,
+}
+
+impl Sessions {
+    /// Handles `S` from the client, which ends one attempt and begins the next.
+    pub(super) fn on_sync(
+        &mut self,
+        conn: ConnId,
+        now: Now,
+        view: &dyn CommittedStateView,
+        out: &mut Vec<SessionAction>,
+    ) -> Result<(), CloseReason> {
+        self.release_turn(conn, out);
+        let session = self.sessions.get_mut(&conn).expect("an open session");
+        session.attempts.on_sync(now);
+        let is_strict = session.strict_syncs > 0 && !mutants::broken(Mutant::LocalReadWhenStrict);
+        session.strict_syncs = session.strict_syncs.saturating_sub(1);
+        let is_busy_writer = session.recent_writes.on_sync(now);
+        if session.attempts.is_starving() {
+            self.ask_attempt_turn(conn, CommandAwaitingTurn::Sync, now, out);
+        } else if is_busy_writer {
+            self.sync_after_commits(conn, now, out);
+        } else if !is_strict && session.fresh && view.allows_local_sync() {
+            self.local_syncs += 1;
+            return self.answer_reading(conn, CommandAwaitingSeq::Sync, now, view, out);
+        } else {
+            self.sync(conn, CommandAwaitingSeq::Sync, now, out);
+        }
+        Ok(())
+    }
+
+    /// Makes the next sync of every session ask the master, even if local reads are allowed.
+    pub fn require_strict_syncs(&mut self) {
+        for session in self.sessions.values_mut() {
+            session.strict_syncs = session.strict_syncs.max(1);
+        }
+    }
+
+    /// How many syncs were answered without the master.
+    pub fn local_syncs(&self) -> u64 {
+        self.local_syncs
+    }
+
+    /// Handles `C` from the client: answers it, or first asks for a turn.
+    pub(super) fn on_commit(
+        &mut self,
+        conn: ConnId,
+        now: Now,
+        view: &dyn CommittedStateView,
+        out: &mut Vec<SessionAction>,
+    ) -> Result<(), CloseReason> {
+        let session = self.sessions.get_mut(&conn).expect("an open session");
+        session.attempts.on_commit();
+        session.recent_writes.on_commit();
+        if session.turn.is_some() || !session.fresh {
+            return self.read(conn, CommandAwaitingSeq::Commit, now, view, out);
+        }
+        if session.attempts.is_starving() {
+            self.ask_attempt_turn(conn, CommandAwaitingTurn::Commit, now, out);
+            return Ok(());
+        }
+        let is_only_node = view.is_only_node();
+        let Some(hold_ms) = session.contention.next_turn_ms(is_only_node) else {
+            return self.read(conn, CommandAwaitingSeq::Commit, now, view, out);
+        };
+        // On the only node, exactness comes first. No other node can be slow to use or release a turn.
+        let wait_ms = if is_only_node {
+            self.limits.turn_ms_max()
+        } else {
+            (TURNS_WAITED_MAX * hold_ms).max(RESERVATION_WAIT_MS)
+        };
+        let request = self.commit_turn_request(conn, hold_ms);
+        self.ask_turn(conn, request, CommandAwaitingTurn::Commit, wait_ms, now, out);
+        Ok(())
+    }
+
+    fn commit_turn_request(&self, conn: ConnId, hold_ms: u64) -> TurnRequest {
+        let session = &self.sessions[&conn];
+        TurnRequest {
+            session: conn.0,
+            kind: TurnKind::Commit,
+            hold_ms,
+            objects: session.touched_along(TOUCHED_ALONG_BYTES_MAX),
+            changes_after: Some(self.log.last()),
+            thread: session.thread,
+        }
+    }
+
+    fn ask_attempt_turn(
+        &mut self,
+        conn: ConnId,
+        then: CommandAwaitingTurn,
+        now: Now,
+        out: &mut Vec<SessionAction>,
+    ) {
+        let session = self.sessions.get_mut(&conn).expect("an open session");
+        session.attempts.set_has_turn(true, now);
+        let request = TurnRequest {
+            session: conn.0,
+            kind: TurnKind::Attempt,
+            hold_ms: session.attempts.hold_ms(),
+            objects: session.attempts.needed_objects(&session.touched),
+            changes_after: (then == CommandAwaitingTurn::Commit).then_some(self.log.last()),
+            thread: session.thread,
+        };
+        self.ask_turn(conn, request, then, self.limits.turn_ms_max(), now, out);
+    }
+
+    fn ask_turn(
+        &mut self,
+        conn: ConnId,
+        request: TurnRequest,
+        then: CommandAwaitingTurn,
+        wait_ms: u64,
+        now: Now,
+        out: &mut Vec<SessionAction>,
+    ) {
+        let id = self.new_id();
+        self.requests.insert(id, conn);
+        let wait_ms = wait_ms.min(self.limits.turn_ms_max());
+        self.wait(conn, WaitState::Turn { then, wait_ms }, now);
+        let session = self.sessions.get_mut(&conn).expect("an open session");
+        session.turn = Some(AskedTurn { id, kind: request.kind });
+        out.push(SessionAction::Ask { id, ask: RequestToMaster::Turn(request) });
+    }
+
+    /// Asks a new master for the commit turns of clients that have not sent their data yet. On the only node, that is
+    /// the same process after a pack. The requests keep their ids, so they precede those of the waiting sessions.
+    pub(super) fn ask_for_turns_again(&mut self, now: Now, out: &mut Vec<SessionAction>) {
+        for (conn, session) in &self.sessions {
+            let left_ms = COMMIT_TURN_MS_MAX.saturating_sub(now.since_ms(session.commit_told));
+            if let Some(AskedTurn { id, kind: TurnKind::Commit }) = session.turn
+                && session.commit_base.is_some()
+                && left_ms > 0
+            {
+                self.requests.insert(id, *conn);
+                let request = self.commit_turn_request(*conn, left_ms);
+                out.push(SessionAction::Ask { id, ask: RequestToMaster::Turn(request) });
+            }
+        }
+    }
+
+    /// Handles the answer that a session has its turn.
+    pub fn on_turn(
+        &mut self,
+        id: u64,
+        grant: &TurnGrant,
+        now: Now,
+        view: &dyn CommittedStateView,
+        out: &mut Vec<SessionAction>,
+    ) {
+        let Some(&conn) = self.requests.get(&id) else { return };
+        let session = self.sessions.get_mut(&conn).expect("each request has a session");
+        let Some(turn) = session.turn.filter(|turn| turn.id == id) else { return };
+        self.requests.remove(&id);
+        let Some(WaitState::Turn { then, .. }) = session.waiting else { return };
+        session.waiting = None;
+        if turn.kind == TurnKind::Attempt {
+            session.attempts.set_has_turn(true, now);
+            self.note_attempt_turn(conn, now);
+        }
+        let session = self.sessions.get_mut(&conn).expect("each request has a session");
+        let shown = self.log.last();
+        if then == CommandAwaitingTurn::Sync {
+            // The client will load objects, so the changes must be visible.
+            session.retry_after = session.retry_after.max(grant.seq);
+            self.sync(conn, CommandAwaitingSeq::Sync, now, out);
+        } else if grant.seq <= shown || grant.tail.is_some() {
+            let tail = if grant.seq <= shown { None } else { grant.tail.clone() };
+            self.answer_commit(conn, tail, now, out);
+            return self.run(conn, now, view, out);
+        } else {
+            session.held_at = Some(shown);
+            self.wait_until_visible(conn, grant.seq, now);
+        }
+        self.retime(conn);
+    }
+
+    /// Answers `C` at a [`Sessions::wake`] after `seq` has become visible.
+    fn wait_until_visible(&mut self, conn: ConnId, seq: Seq, now: Now) {
+        self.wait(conn, WaitState::Visible(seq, CommandAwaitingSeq::Commit), now);
+        self.visible.insert((seq, conn));
+    }
+
+    /// Records that `conn` has the attempt turn now, so that the session before it is overtaken.
+    fn note_attempt_turn(&mut self, conn: ConnId, now: Now) {
+        // The master lets a session continue without a turn, if another session of its thread has one.
+        if self.starving_session_of_thread(conn).is_some() {
+            return;
+        }
+        let Some(before) = self.last_attempt_turn.replace(conn) else { return };
+        let can_be_overtaken =
+            self.sessions.get(&before).is_some_and(|session| session.attempts.can_be_overtaken());
+        if before == conn || !can_be_overtaken {
+            return;
+        }
+        let starving = self.sessions.iter().filter_map(|(conn, session)| {
+            Some((session.attempts.starves_since_us(&self.limits, now)?, *conn))
+        });
+        let is_oldest = starving.min().is_some_and(|(_, oldest)| oldest == before);
+        self.sessions.get_mut(&before).expect("just seen").attempts.on_overtaken(is_oldest);
+    }
+
+    /// The session with the attempt turn, if it is another session of the thread that uses `conn`.
+    fn starving_session_of_thread(&self, conn: ConnId) -> Option<ConnId> {
+        let thread = self.sessions[&conn].thread?;
+        let other = self.last_attempt_turn?;
+        let session = self.sessions.get(&other)?;
+        (other != conn && session.thread == Some(thread) && session.turn.is_some()).then_some(other)
+    }
+
+    /// Called for each commit of `conn`. If it makes the attempt of its own thread fail, a longer turn would not help.
+    pub(super) fn note_commit_of_thread(&mut self, conn: ConnId, oids: impl Iterator<Item = Oid>) {
+        let Some(other) = self.starving_session_of_thread(conn) else { return };
+        let session = self.sessions.get_mut(&other).expect("just seen");
+        if !session.touched.is_disjoint(&RoaringTreemap::from_iter(oids.map(|oid| oid.0))) {
+            session.attempts.on_overtaken(false);
+        }
+    }
+
+    /// The turn did not come in time: the session syncs without it, or answers `C` at the next [`Sessions::wake`].
+    pub(super) fn go_without_turn(
+        &mut self,
+        conn: ConnId,
+        then: CommandAwaitingTurn,
+        now: Now,
+        out: &mut Vec<SessionAction>,
+    ) {
+        let session = self.sessions.get_mut(&conn).expect("a timer has a session");
+        session.attempts.set_has_turn(false, now);
+        self.release_turn(conn, out);
+        match then {
+            CommandAwaitingTurn::Sync => self.sync(conn, CommandAwaitingSeq::Sync, now, out),
+            CommandAwaitingTurn::Commit => self.wait_until_visible(conn, Seq(0), now),
+        }
+        self.retime(conn);
+    }
+
+    /// Forgets the session's turn, and returns it.
+    pub(super) fn take_turn(&mut self, conn: ConnId) -> Option<AskedTurn> {
+        let turn = self.sessions.get_mut(&conn).expect("the session exists").turn.take()?;
+        self.requests.remove(&turn.id);
+        Some(turn)
+    }
+
+    /// Tells the master that the session does not need its turn any more.
+    pub(super) fn release_turn(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
+        if let Some(turn) = self.take_turn(conn) {
+            let id = self.new_id();
+            out.push(SessionAction::Release { id, session: conn.0, asked: turn.id });
+        }
+    }
+}

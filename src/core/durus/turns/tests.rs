@@ -1,0 +1,199 @@
+use std::sync::Arc;
+
+use super::*;
+use crate::delays::COMMIT_TURN_MS_MAX;
+use crate::durus::SessionHost;
+use crate::durus::testing::{record, stateless};
+use crate::types::{CommitId, NodeId};
+
+type Queue = TurnQueue<u64>;
+
+fn session(session: u64) -> SessionKey {
+    SessionKey { holder: SessionHost::Node(NodeId(1)), session }
+}
+
+/// The first request of session `of`, for the shortest commit turn that protects all objects.
+fn turn(of: u64) -> QueuedTurn<u64> {
+    let request = TurnRequest {
+        session: of,
+        kind: TurnKind::Commit,
+        hold_ms: RESERVATION_MS,
+        objects: None,
+        changes_after: None,
+        thread: None,
+    };
+    QueuedTurn { asker: of, id: 1, session: session(of), request }
+}
+
+impl QueuedTurn<u64> {
+    fn protecting(mut self, oids: &[u64]) -> Self {
+        self.request.objects = Some(oids.iter().collect());
+        self
+    }
+
+    fn lasting(mut self, kind: TurnKind, hold_ms: u64) -> Self {
+        self.request = TurnRequest { kind, hold_ms, ..self.request };
+        self
+    }
+
+    fn in_thread(mut self, thread: u32) -> Self {
+        self.request.thread = Some(ClientThread(thread));
+        self
+    }
+}
+
+fn at(ms: u64) -> Now {
+    Now { mono_us: ms * 1000, ..Now::default() }
+}
+
+fn begin(turns: &mut Queue, ms: u64) -> Option<u64> {
+    turns.begin(at(ms)).map(|turn| turn.asker)
+}
+
+fn commit(records: Vec<(Oid, Bytes)>) -> ForwardedCommit {
+    ForwardedCommit {
+        commit_id: CommitId::NONE,
+        session: 0,
+        base: Seq(0),
+        ahead: None,
+        records: Arc::new(records),
+        touched: None,
+        claimed: Vec::new(),
+        thread: None,
+    }
+}
+
+fn storing(oids: &[u64]) -> ForwardedCommit {
+    commit(oids.iter().map(|oid| (Oid(*oid), record(*oid, b"state"))).collect())
+}
+
+fn held(turns: &Queue, of: u64, oids: &[u64], ms: u64) -> bool {
+    turns.holds_back(session(of), &storing(oids), &|_| true, at(ms))
+}
+
+#[test]
+fn turns_are_granted_one_by_one_in_the_order_of_requests() {
+    let mut turns = Queue::default();
+    assert_eq!(begin(&mut turns, 0), None);
+    (1..=3).for_each(|of| _ = turns.ask(turn(of), at(0)));
+    assert_eq!([begin(&mut turns, 1), begin(&mut turns, 2)], [Some(1), None]);
+    // A waiting session can give up, too.
+    turns.end(session(2), 2);
+    assert!(!turns.take_ended(at(2)));
+    turns.end(session(1), 2);
+    assert!(turns.take_ended(at(3)));
+    assert_eq!(begin(&mut turns, 3), Some(3));
+    turns.end(session(3), 2);
+    // A second request of the same session replaces the first.
+    turns.ask(turn(4), at(4));
+    turns.ask(QueuedTurn { asker: 40, id: 2, ..turn(4) }, at(4));
+    assert_eq!(begin(&mut turns, 5), Some(40));
+    assert!(turns.waiting.is_empty());
+}
+
+#[test]
+fn only_commits_that_store_protected_or_stateless_objects_wait() {
+    let mut turns = Queue::default();
+    turns.ask(turn(1).protecting(&[7, 8]), at(0));
+    assert!(!held(&turns, 2, &[7], 0));
+    begin(&mut turns, 0);
+    assert!(held(&turns, 2, &[6, 7], 1) && !held(&turns, 2, &[6, 9], 1));
+    assert!(!held(&turns, 1, &[7], 1));
+    let computed = commit(vec![(Oid(9), stateless(9))]);
+    for exists in [true, false] {
+        assert_eq!(turns.holds_back(session(2), &computed, &|_| exists, at(1)), exists);
+    }
+}
+
+#[test]
+fn a_turn_ends_after_its_time() {
+    let mut turns = Queue::default();
+    (1..=2).for_each(|of| _ = turns.ask(turn(of), at(0)));
+    begin(&mut turns, 5);
+    let end = 5 + RESERVATION_MS;
+    assert_eq!(turns.due_us(), Some(end * 1000));
+    assert!(held(&turns, 3, &[1], end - 1) && begin(&mut turns, end - 1).is_none());
+    assert!(!held(&turns, 3, &[1], end) && turns.take_ended(at(end)));
+    assert_eq!((turns.due_us(), begin(&mut turns, end)), (None, Some(2)));
+    // The late release of the first turn does not end the second.
+    turns.end(session(1), 2);
+    assert!(held(&turns, 3, &[1], end + 1));
+}
+
+#[test]
+fn repeated_and_late_requests_cost_no_place_and_no_turn() {
+    let mut turns = Queue::default();
+    let long = |of| QueuedTurn { id: 7, ..turn(of).lasting(TurnKind::Attempt, 1000) };
+    (1..=3).for_each(|of| assert_eq!(turns.ask(long(of), at(0)), TurnStatus::Queued));
+    assert_eq!(begin(&mut turns, 0), Some(1));
+    assert_eq!(turns.ask(long(2), at(300)), TurnStatus::StillWaiting);
+    assert_eq!(turns.ask(long(1), at(300)), TurnStatus::MayContinue);
+    turns.end(session(1), 6);
+    assert!(held(&turns, 4, &[1], 999) && !held(&turns, 4, &[1], 1000));
+    assert_eq!(begin(&mut turns, 1000), Some(2));
+}
+
+#[test]
+fn commit_turns_continue_beside_a_long_attempt() {
+    let mut turns = Queue::default();
+    for of in [1, 2] {
+        turns.ask(turn(of).lasting(TurnKind::Attempt, 20_000).protecting(&[7]), at(0));
+    }
+    turns.ask(turn(3).lasting(TurnKind::Commit, 500).protecting(&[8]), at(0));
+    assert_eq!([begin(&mut turns, 0), begin(&mut turns, 499)], [Some(1), None]);
+    assert_eq!((turns.due_us(), begin(&mut turns, 500)), (Some(500_000), Some(3)));
+    assert!(
+        held(&turns, 4, &[7], 501) && held(&turns, 4, &[8], 501) && !held(&turns, 4, &[9], 501)
+    );
+    (1..=3).for_each(|of| turns.end_commit_turn(session(of), 2));
+    assert!(held(&turns, 4, &[7], 502) && !held(&turns, 4, &[8], 502));
+}
+
+#[test]
+fn a_thread_never_waits_for_its_own_turn() {
+    let mut turns = Queue::default();
+    turns.ask(turn(1).lasting(TurnKind::Attempt, 20_000).in_thread(5), at(0));
+    begin(&mut turns, 0);
+    for (thread, waits) in [(5, false), (6, true)] {
+        let commit = ForwardedCommit { thread: Some(ClientThread(thread)), ..storing(&[1]) };
+        assert_eq!(turns.holds_back(session(2), &commit, &|_| true, at(1)), waits);
+        let status = turns.ask(turn(2).in_thread(thread), at(1));
+        assert_eq!(status == TurnStatus::Queued, waits);
+    }
+    assert!(held(&turns, 3, &[1], 2), "the turn continues");
+}
+
+#[test]
+fn many_stalled_clients_do_not_get_the_full_time_each() {
+    let mut turns = Queue::default();
+    for of in 1..=9 {
+        turns.ask(turn(of).lasting(TurnKind::Commit, COMMIT_TURN_MS_MAX), at(0));
+    }
+    let mut now_ms = 0;
+    let mut next_length = |turns: &mut Queue| {
+        let hold_ms = turns.begin(at(now_ms)).unwrap().request.hold_ms;
+        now_ms += hold_ms;
+        hold_ms
+    };
+    assert_eq!([(); 8].map(|()| next_length(&mut turns)), [500, 500, 250, 125, 62, 31, 30, 30]);
+    turns.end(session(8), 2);
+    assert_eq!(next_length(&mut turns), 500);
+}
+
+#[test]
+fn the_setting_shortens_turns_and_denies_those_that_cannot_help() {
+    let allowed =
+        |kind, hold_ms, max_ms| allowed_turn_ms(&turn(1).lasting(kind, hold_ms).request, max_ms);
+    assert_eq!(allowed(TurnKind::Commit, 0, 1000), Some(RESERVATION_MS));
+    assert_eq!(allowed(TurnKind::Commit, 500, 0), None);
+    assert_eq!(allowed(TurnKind::Attempt, 2000, 1000), Some(1000));
+    assert_eq!(allowed(TurnKind::Attempt, 2002, 1000), None);
+}
+
+#[test]
+fn the_number_of_waiting_sessions_is_bounded() {
+    let mut turns = Queue::default();
+    turns.waiting.extend((0..WAITING_MAX as u64).map(turn));
+    turns.ask(turn(u64::MAX), at(0));
+    assert_eq!(turns.waiting.len(), WAITING_MAX);
+}

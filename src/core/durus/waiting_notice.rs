@@ -1,0 +1,53 @@
+//! Tells a client that its command waits for a turn, so that it does not take the silence for a failure.
+//!
+//! A client asks for that by loading a *thread marker*: an oid that names no object, and carries a number for the
+//! thread that uses the connection. The status is `T`. A server that does not know the marker answers as for any
+//! missing object. From then on, the byte `W` may precede the answer to a sync, to `C`, and to the data of a commit. It
+//! is sent each time the master confirms that the request still waits, so a node without a master stays silent.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::node::SessionAction;
+use super::session::WaitState;
+use super::sessions::Sessions;
+use crate::types::{ConnId, Oid};
+
+/// The upper 32 bits of a marker. The lower 32 bits are the thread's number.
+const MARKER_PREFIX: u64 = 0x7fff_fffc;
+/// Status of a load of the marker.
+const ACCEPTED: u8 = b'T';
+/// No answer begins with this byte: as a count, it would announce more than a billion oids.
+const WAITING: u8 = b'W';
+
+/// A random number that is the same for all connections of one thread of an application.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClientThread(pub u32);
+
+impl Sessions {
+    /// Answers the load if it is that of a thread marker. Returns whether it did.
+    pub(super) fn answer_thread_marker(
+        &mut self,
+        conn: ConnId,
+        oid: Oid,
+        out: &mut Vec<SessionAction>,
+    ) -> bool {
+        if oid.0 >> 32 != MARKER_PREFIX {
+            return false;
+        }
+        let session = self.sessions.get_mut(&conn).expect("an open session");
+        session.thread = Some(ClientThread(oid.0 as u32));
+        session.send(conn, Bytes::from_static(&[ACCEPTED]), out);
+        true
+    }
+
+    /// Handles the answer that the request with this id still waits for a turn.
+    pub fn on_still_waiting(&mut self, id: u64, out: &mut Vec<SessionAction>) {
+        let Some(&conn) = self.requests.get(&id) else { return };
+        let session = self.sessions.get_mut(&conn).expect("each request has a session");
+        let waits = matches!(session.waiting, Some(WaitState::Turn { .. } | WaitState::Commit(_)));
+        if waits && session.thread.is_some() && !session.closed {
+            session.send(conn, Bytes::from_static(&[WAITING]), out);
+        }
+    }
+}
