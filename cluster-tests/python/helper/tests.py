@@ -23,8 +23,8 @@ from durus.storage_server import HostPortAddress, SocketAddress
 from fixtures import HOST, Cluster, Relay, wait_for
 from packmaster import ClientStorage, CommitOutcomeUnknown, ConnectionLost, Unavailable, transact
 
-# Bytes of the first commit with a new object: M and its count, 32 oids; C, an empty list of changes; the data, the status.
-M, OIDS, C, CHANGES = 2, 256, 1, 4
+# Bytes of the first commit with a new object: M and its count, 32 oids; the thread and C, T and no changes; the data, the status.
+M, OIDS, C, CHANGES = 2, 256, 10, 5
 
 
 class Cell(Persistent):

@@ -7,8 +7,10 @@ A failure of the node or the network is a `LinkError`. Any other exception is th
 from __future__ import annotations
 
 import contextlib
+import os
 import socket
 import ssl
+import threading
 import time
 from collections.abc import Callable
 from encodings import idna
@@ -30,6 +32,13 @@ _VERSION = (1).to_bytes(4, "big")
 _CHUNK_BYTES_MAX = 1 << 16
 # With a number of bytes (4, big-endian), this is the last oid of a bulk load whose oids after the first are optional.
 _LIMIT_MARKER = b"\x7f\xff\xff\xfe"
+# With a number for the thread (4 bytes), the load of this oid asks for `_WAITING`. The node then also knows that clients
+# of the same thread must not wait for each other.
+_THREAD_MARKER = b"\x7f\xff\xff\xfc"
+# Precedes an answer any number of times, while the request waits for the turn of another client.
+_WAITING = b"W"
+# Other hosts have the same thread ids.
+_THREAD_OFFSET = int.from_bytes(os.urandom(4), "big")
 
 
 class LinkError(Exception):
@@ -49,6 +58,9 @@ class Link:
         self.ahead = ahead
         self._timeout = timeout
         self._received = BytesIO()
+        # The thread that was last named to the node. A client that only reads never waits, and names none.
+        self._thread: int | None = None
+        self._knows_threads = True
         self.socket: Any = None
         try:
             self._connect(address, tls)
@@ -84,14 +96,26 @@ class Link:
 
     def read_status(self, allowed: bytes) -> bytes:
         status = self.read(1)
+        while status == _WAITING:
+            status = self.read(1)
         if status not in allowed:
             raise LinkError(f"unexpected status {status!r}")
         return status
 
     def ask_changes(self, command: bytes) -> list[bytes]:
         """Sends S or C, and returns the oids that have changed."""
-        self.send(command)
-        changed: list[bytes] = split_oids(self._read_long(8 * int.from_bytes(self.read(4), "big")))
+        may_wait = command == b"C" or self._thread is not None
+        if may_wait and self._knows_threads and (thread := self._present_thread()) != self._thread:
+            self._thread = thread
+            number = (_THREAD_OFFSET + thread) % 2**32
+            self.send(b"L" + _THREAD_MARKER + number.to_bytes(4, "big") + command)
+            self._knows_threads = self.read_status(b"TKI") == b"T"
+        else:
+            self.send(command)
+        count = self.read(4)
+        while count.startswith(_WAITING):
+            count = count[1:] + self.read(1)
+        changed: list[bytes] = split_oids(self._read_long(8 * int.from_bytes(count, "big")))
         self.ahead.discard(changed)
         return changed
 
@@ -136,6 +160,11 @@ class Link:
             status = self.read_status(b"IK" if status == b"O" else b"IK\0")
         self._end_bulk(status)
         return answer
+
+    def _present_thread(self) -> int:
+        """Identifies what a wait on the socket blocks. A socket of gevent or eventlet blocks no other client."""
+        blocks_thread = type(self.socket).__module__ in ("socket", "ssl")
+        return threading.get_native_id() if blocks_thread else id(self)
 
     def _send_bulk(self, oids: list[bytes]) -> None:
         """A stock server answers every oid. A node may stop after the first failure, as stock clients expect.
