@@ -126,7 +126,8 @@ def start_postgresql(cleanup, programs, directory, port):
         shutil.chown(directory, "nobody")
 
     def run(program, *arguments):
-        return subprocess.run([programs / program, *arguments], cwd=directory, capture_output=True, **owner)
+        command = [programs / program, *arguments]
+        return subprocess.run(command, check=False, cwd=directory, capture_output=True, **owner)
 
     def start(nth, *arguments):
         command = [programs / "postgres", "-D", f"copy{nth}", "-h", common.HOST, "-p", str(port + nth), "-k", ""]
