@@ -171,6 +171,13 @@ pub(crate) fn stopped_here() -> Vec<String> {
     sentences
 }
 
+/// Whether a command here is meant for a node: one runs or starts on this host, or has its directory here.
+pub(crate) fn is_node_near() -> bool {
+    let mut homes =
+        directories_here().into_iter().filter_map(|path| EnrolmentDirectory::new(&path).ok());
+    !findable::all().is_empty() || homes.any(|home| home.has_note() && home.is_node())
+}
+
 /// The sockets of all nodes that `serve` or `join` has started on this host.
 pub(crate) fn of_host() -> Result<Vec<String>> {
     of_one_cluster(running())

@@ -41,7 +41,9 @@ impl Args {
 
 /// Reports what runs or should run on this host, after a command has found no node here. `why` is the command's error.
 pub(super) fn of_host(why: String, shows_proxies: bool) -> Result<CtlOutput, Failure> {
-    let (stopped, proxies) = (nearest::stopped_here(), local_proxies());
+    let stopped = nearest::stopped_here();
+    // A ready proxy is no answer about a node, and may even belong to another cluster.
+    let proxies = if nearest::is_node_near() { Vec::new() } else { local_proxies() };
     if !stopped.is_empty() && proxies.is_empty() {
         return Err(Failure::Unreachable(stopped.join("\n")));
     }

@@ -16,6 +16,8 @@ use crate::types::NodeId;
 
 const SAFE_ON_ALL: &str = "Data is safe: every acknowledged commit is on every voter.";
 const SAFE_ON_MAJORITY: &str = "Data is safe: every acknowledged commit is on a majority.";
+/// The summary names a node that has been missing a commit for this long. That is more than two of the slowest syncs.
+const CATCHING_UP_FROM_S: f64 = 5.0;
 
 /// The summary without the verdict and without "data is safe", for use below a headline that says both.
 pub(super) fn after_headline(summary: &str) -> String {
@@ -106,6 +108,16 @@ fn healthy(status: &Status) -> String {
         };
         return format!(
             "Healthy: {master} is master, and the only node. There is no redundancy{remedy}."
+        );
+    }
+    let is_late = |node: &&NodeStatus| node.in_step && node.lag.seconds >= CATCHING_UP_FROM_S;
+    if let Some(late) = status.nodes.iter().find(is_late) {
+        let apart = learners_apart(status).map(|apart| format!(", and {apart} in sync"));
+        return format!(
+            "Healthy: {master} is master, but {} is still catching up{}. {}",
+            late.name,
+            apart.unwrap_or_default(),
+            what_holds(status)
         );
     }
     let all = if status.nodes.iter().all(|node| node.in_step) { "nodes" } else { "voters" };

@@ -272,8 +272,18 @@ pub enum SettingError {
     /// The error does not include the value, which may contain a secret.
     #[error("{name} must be {wanted}, or {DEFAULT:?}", wanted = kind.values())]
     Secret { name: &'static str, kind: SettingValueType },
-    #[error("{name}: {why}")]
+    #[error("{name}: {}", ambiguity(why))]
     Ambiguous { name: &'static str, why: ParseError },
+}
+
+/// Settings are whole seconds, so milliseconds are not suggested.
+fn ambiguity(why: &ParseError) -> String {
+    match why {
+        ParseError::NoUnit(number) => {
+            format!("the unit is missing: write {number}s, {number}min or {number}h")
+        }
+        other => other.to_string(),
+    }
 }
 
 fn names() -> String {

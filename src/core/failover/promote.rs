@@ -21,7 +21,11 @@ pub fn may_promote(view: &ControllerView<'_>, target: NodeId, force: bool) -> Re
         return Err(format!("{} is already the master", member.name).into());
     }
     if !view.is_alive(target) {
-        return Err(format!("{} cannot be reached", member.name).into());
+        let name = &member.name;
+        return Err(format!(
+            "{name} cannot be reached. If it is starting, try again when the status shows it in sync"
+        )
+        .into());
     }
     if view.is_cut_off(target) {
         let name = &member.name;

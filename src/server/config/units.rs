@@ -81,7 +81,8 @@ impl<'de> Deserialize<'de> for DurationValue {
             }
 
             fn visit_i64<E: Error>(self, number: i64) -> Result<DurationValue, E> {
-                self.visit_str(&number.to_string())
+                let parsed = parse::duration(&number.to_string());
+                parsed.map(DurationValue).map_err(|why| E::custom(format!("{why}, in quotes")))
             }
         }
         from.deserialize_any(Read)

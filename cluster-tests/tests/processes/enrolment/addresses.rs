@@ -67,6 +67,18 @@ fn status_beside_a_proxy_shows_the_proxy() {
 }
 
 #[test]
+fn status_in_the_directory_of_a_silent_node_is_not_about_a_proxy() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let first = hosts.serve();
+    let line = hosts.type_in(0, "packmaster invite --proxy");
+    let proxy = hosts.start(0, &format!("{line} --listen 127.0.0.1:2999"));
+    proxy.wait_for_text("Ready: ");
+    first.stop();
+    let shown = hosts.refuses(0, "cd site.packmaster && packmaster status", "does not run");
+    assert!(!shown.contains("proxy"), "{shown}");
+}
+
+#[test]
 fn all_nodes_move_at_once_and_the_last_one_finds_the_others_later() {
     let Some(mut hosts) = Hosts::new() else { return };
     let nodes = hosts.three_nodes();

@@ -321,6 +321,20 @@ fn the_greatest_position_wins_then_the_priority() {
 }
 
 #[test]
+fn the_first_line_names_a_node_that_has_long_been_missing_a_commit() {
+    let mut view = cluster(3);
+    *edit(&mut view, 3) = beat(97);
+    view.now_wall_us = beat(100).report().tip_wall_us + 1_000_000;
+    assert!(status(&view).summary.contains("all nodes are in sync"));
+    view.now_wall_us += 7_000_000;
+    let summary = status(&view).summary;
+    assert!(
+        summary.starts_with("Healthy: n1 is master, but n3 is still catching up."),
+        "{summary}"
+    );
+}
+
+#[test]
 fn lag_has_transactions_bytes_and_seconds() {
     let mut view = cluster(3);
     *edit(&mut view, 3) = beat(97);
