@@ -8,6 +8,9 @@ pub(super) mod heartbeat;
 mod replicated_state;
 mod timers;
 
+use crate::node::handlers::role::master::Master;
+use crate::node::handlers::role::master::missed::is_read_for_slave;
+use crate::node::state::HandlerResult;
 use std::mem;
 
 use packmaster_proto::admin::AdminRequest;
@@ -112,7 +115,7 @@ impl Core {
         match input {
             Input::Tick => {
                 self.clients.run_queued_work(cx);
-                self.role.continue_large_commit(cx);
+                self.with_master(Master::continue_large_commit);
             }
             Input::Peer { from, from_disk, message } => self.on_peer(from, from_disk, message),
             Input::PeerUp { peer } => self.on_peer_up(peer),
@@ -145,8 +148,8 @@ impl Core {
             Input::Prefetched { conn, read } if self.proxies.has_asked(conn) => {
                 self.proxies.on_prefetched(conn, read, cx)
             }
-            Input::Prefetched { conn, .. } if Role::has_asked(conn) => {
-                self.role.on_prefetched(conn)
+            Input::Prefetched { conn, .. } if is_read_for_slave(conn) => {
+                self.with_master(|master, _| master.on_prefetched(conn))
             }
             Input::Prefetched { conn, read } => self.clients.on_prefetched(conn, read, cx),
             Input::Admin { request, message } => self.on_request(request, message),
@@ -177,6 +180,21 @@ impl Core {
         }
         mem::swap(&mut self.cx.out, out);
         self.work = work::take();
+    }
+
+    /// Does `work` if this node is master.
+    fn with_master(&mut self, work: impl FnOnce(&mut Master, &mut Context)) {
+        if let Some(master) = self.role.master() {
+            work(master, &mut self.cx);
+        }
+    }
+
+    /// Lets the master handle a message. Other nodes ignore it.
+    fn route_to_master(
+        &mut self,
+        handle: impl FnOnce(&mut Master, &mut Context) -> HandlerResult,
+    ) -> HandlerResult {
+        self.role.master().map_or(Ok(()), |master| handle(master, &mut self.cx))
     }
 
     fn on_link(&mut self, link: LinkId, message: LinkMessage) {
@@ -237,16 +255,23 @@ impl Core {
                     core.generations.poll_rebase(&mut core.cx);
                 }
             },
-            |core| core.generations.poll_pack(core.role.master_of(), &mut core.cx),
+            |core| core.generations.poll_pack(core.role.mastership(), &mut core.cx),
             |core| core.generations.poll_generations(&mut core.cx),
             |core| core.scrub.poll_scrub(core.generations.is_moving(), &mut core.cx),
-            |core| core.role.poll_master(core.generations.is_fetching_tail(), &mut core.cx),
+            |core| {
+                if let Some(master) = core.role.master() {
+                    master.poll(core.generations.is_fetching_tail(), &mut core.cx);
+                }
+            },
             |core| core.clients.poll_requests(&mut core.cx),
             |core| {
                 let files = |extent, cx: &Context| core.generations.given(extent, cx);
                 core.copies.poll_lists(&files, &mut core.cx);
             },
-            |core| core.proxies.poll_expiry(core.role.root_blocker(), &mut core.cx),
+            |core| {
+                core.proxies
+                    .poll_expiry(core.role.as_master().and_then(Master::root_blocker), &mut core.cx)
+            },
             |core| local_file::poll_losses(&mut core.cx),
             |core| {
                 if core.admin.has_open() {
@@ -255,7 +280,11 @@ impl Core {
                 }
             },
             Core::poll_leader,
-            |core| core.role.give_up_tail(&mut core.cx),
+            |core| {
+                if let Some(slave) = core.role.slave() {
+                    slave.give_up_tail(&mut core.cx);
+                }
+            },
             |core| core.reconstruction.poll_reconstruction(&mut core.cx),
             |core| core.repair.poll_repair(&mut core.cx),
             |core| {
@@ -308,8 +337,7 @@ impl Core {
                     self.generations.continue_tail(cx);
                 }
                 Event::Committed => self.apply_committed(),
-                Event::Open if self.role.is_open_master() => {}
-                Event::Open => self.role.open(cx),
+                Event::Open => self.with_master(Master::open),
                 Event::LacksFloor(floor, holder) => self.generations.fetch_floor(floor, holder, cx),
                 Event::Cut(seq) => {
                     self.clients.on_cut(seq, cx);
@@ -330,9 +358,11 @@ impl Core {
                 Event::VerifyAgain => self.scrub.verify_again(),
                 Event::Reported(from, report) => self.leader.on_report(from, *report),
                 Event::PromoteAsked(asked, epoch) => self.leader.ask_promote(asked, epoch, cx),
-                Event::HoldCommits(transfer_target) => self.role.hold_commits(transfer_target, cx),
+                Event::HoldCommits(transfer_target) => {
+                    self.with_master(|master, cx| master.hold_commits(transfer_target, cx))
+                }
                 Event::NotRegistered(epoch) => self.clients.on_not_registered(epoch),
-                Event::EndHold => self.role.end_hold(),
+                Event::EndHold => self.with_master(|master, _| master.end_hold()),
             }
         }
     }
@@ -455,8 +485,12 @@ impl Core {
             }
             Kind::AdminForwardReply(reply) => self.admin.on_admin_forward_reply(reply, cx),
             Kind::Append(append) => self.role.on_append(from, append, cx),
-            Kind::AppendReply(reply) => self.role.on_append_reply(from, reply, cx),
-            Kind::CommonPoint(common) => self.role.on_common_point(from, common, cx),
+            Kind::AppendReply(reply) => {
+                self.route_to_master(|master, cx| master.on_append_reply(from, reply, cx))
+            }
+            Kind::CommonPoint(common) => {
+                self.role.slave().map_or(Ok(()), |slave| slave.on_common_point(from, common, cx))
+            }
             Kind::Probe(probe) => self.generations.on_probe(from, probe, cx),
             Kind::ProbeReply(reply) if copies::is_own_id(reply.id) => {
                 self.copies.on_probe_reply(from, &reply);
@@ -477,15 +511,19 @@ impl Core {
             }
             Kind::CompareReply(reply) => self.reconstruction.on_compare_reply(from, reply, cx),
             Kind::Confirm(question) => confirm::on_confirm(from, question, cx),
-            Kind::ConfirmReply(reply) => self.role.on_confirm_reply(from, reply, cx),
+            Kind::ConfirmReply(reply) => {
+                self.route_to_master(|master, cx| master.on_confirm_reply(from, reply, cx))
+            }
             Kind::Register(register) => self.role.on_register(from, register, cx),
             Kind::RegisterReply(reply) if reply.boot != cx.setup.boot.0 => {
                 self.proxies.on_register_reply(reply, cx)
             }
             Kind::RegisterReply(reply) => self.clients.on_register_reply(from, reply, cx),
-            Kind::ClientRequest(request) => requests::request(request)
-                .map_err(BadMessage::from)
-                .and_then(|request| self.role.on_client_request(from, request, cx)),
+            Kind::ClientRequest(request) => {
+                requests::request(request).map_err(BadMessage::from).and_then(|request| {
+                    self.route_to_master(|master, cx| master.on_client_request(from, request, cx))
+                })
+            }
             Kind::ClientReply(reply) => requests::reply(reply)
                 .map(|reply| self.on_reply(from, reply))
                 .map_err(BadMessage::from),
@@ -512,7 +550,8 @@ impl Core {
             match message {
                 LoopbackMessage::Message(message) => self.route(me, message),
                 LoopbackMessage::Request(request) => {
-                    let done = self.role.on_client_request(me, request, &mut self.cx);
+                    let done = self
+                        .route_to_master(|master, cx| master.on_client_request(me, request, cx));
                     self.cx.note_refused(me, done);
                 }
                 LoopbackMessage::Reply(reply) => self.on_reply(me, reply),
@@ -528,7 +567,7 @@ impl Core {
         self.cx.heartbeat_soon();
         self.generations.fetch_connection(peer, true);
         self.repair.repair_connection(peer, true, &mut self.cx);
-        self.role.on_peer_up(peer, &self.cx);
+        self.with_master(|master, cx| master.on_peer_up(peer, cx));
     }
 
     fn on_peer_down(&mut self, peer: NodeId, refused: bool, is_news: bool) {

@@ -8,6 +8,7 @@ use crate::milestones::{self, Milestone};
 use crate::mutants;
 use crate::mutants::Mutant;
 use crate::node::handlers::role::Role;
+use crate::node::handlers::role::master::Master;
 use crate::node::handlers::role::serve::{RequestKey, send_answer};
 use crate::node::state::{Context, Event, local_file};
 use crate::replication::quorum::Durability;
@@ -19,10 +20,14 @@ const WAITS_MS: u64 = 500;
 impl Role {
     /// The last transaction that loads on this node can see. It never decreases, except when the file is cut back.
     pub fn visible(&self, cx: &Context) -> Seq {
-        match self {
-            Role::Master(_) => cx.file.committed().max(cx.acknowledged.upto()),
-            _ => cx.file.committed(),
-        }
+        self.as_master().map_or(cx.file.committed(), |master| master.visible(cx))
+    }
+}
+
+impl Master {
+    /// With durability `local`, the master shows its own clients more than is committed.
+    fn visible(&self, cx: &Context) -> Seq {
+        cx.file.committed().max(cx.acknowledged.upto())
     }
 
     /// The answer to a sync. It covers every commit that clients of the asking node may already have seen.
@@ -31,15 +36,12 @@ impl Role {
     }
 
     fn answer_acknowledged(&mut self, cx: &mut Context) {
-        let Role::Master(master) = &*self else { return };
         let done = |(seq, asker): &(&Seq, &RequestKey)| **seq <= acknowledged_for(asker, cx);
-        let done = master.in_flight.range(..=self.visible(cx)).filter(done);
+        let done = self.in_flight.range(..=self.visible(cx)).filter(done);
         let done: Vec<(Seq, RequestKey)> = done.map(|(seq, asker)| (*seq, *asker)).collect();
         for (seq, asker) in done {
             milestones::reach(Milestone::Acknowledged(seq));
-            if let Some(master) = self.master() {
-                master.in_flight.remove(&seq);
-            }
+            self.in_flight.remove(&seq);
             send_answer(asker, MasterAnswer::Committed(seq), cx);
         }
     }
@@ -48,8 +50,7 @@ impl Role {
 
     /// Reports how long transactions have existed only on this master, and which voters commits are waiting for.
     pub fn put_durability(&self, report: &mut NodeReport, cx: &Context) {
-        let Role::Master(master) = self else { return };
-        if !master.open {
+        if !self.open {
             return;
         }
         if cx.acknowledged.upto() > cx.file.committed() {
@@ -57,22 +58,20 @@ impl Role {
             report.alone_ms = oldest.map_or(0, |(_, at)| cx.now.since_ms(*at));
         }
         let waited_ms = cx.now.since_ms(cx.acknowledged.moved());
-        if let Some((seq, _)) = master.in_flight.first_key_value()
+        if let Some((seq, _)) = self.in_flight.first_key_value()
             && cx.settings.durability == Durability::All
             && *seq <= cx.file.committed()
             && waited_ms >= WAITS_MS
         {
-            report.waits_for = master.quorum.lacking(*seq).map(|voter| voter.0).collect();
+            report.waits_for = self.quorum.lacking(*seq).map(|voter| voter.0).collect();
             report.waits_ms = waited_ms;
         }
     }
 
     /// Called before a commit is appended. If no other commit waits, the waiting time begins now.
     pub fn note_waiting(&mut self, cx: &mut Context) {
-        let now = cx.now;
-        let Role::Master(master) = &*self else { return };
-        if master.in_flight.is_empty() {
-            cx.acknowledged.begin_wait(now);
+        if self.in_flight.is_empty() {
+            cx.acknowledged.begin_wait(cx.now);
         }
     }
 
@@ -81,12 +80,11 @@ impl Role {
     /// Advances the acknowledged position, and answers the commits that waited for it. Called when more is committed or
     /// locally durable, or when the setting `durability` has changed.
     pub fn advance_acknowledged(&mut self, cx: &mut Context) {
-        let (me, durability) = (cx.setup.id, cx.settings.durability);
-        let Role::Master(master) = &*self else { return };
-        if master.has_new_voters {
+        if self.has_new_voters {
             return;
         }
-        let mark = master.quorum.acknowledged(durability, me).unwrap_or_default();
+        let mark =
+            self.quorum.acknowledged(cx.settings.durability, cx.setup.id).unwrap_or_default();
         cx.acknowledged.advance(mark, cx.now);
         local_file::note_alone(cx);
         cx.emit(Event::Committed);

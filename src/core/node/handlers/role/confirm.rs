@@ -18,6 +18,7 @@ use packmaster_proto::replication as pb;
 use crate::delays::{ASK_AGAIN_MS, RetryTimer};
 use crate::durus::MasterAnswer;
 use crate::node::handlers::role::Role;
+use crate::node::handlers::role::master::Master;
 use crate::node::handlers::role::serve::{RequestKey, send_answer};
 use crate::node::state::{Context, HandlerResult, voter};
 use crate::types::{BootId, Epoch, NodeId};
@@ -41,28 +42,14 @@ fn identify(id: NodeId, cx: &Context) -> Option<Voter> {
     Some(Voter { boot, disk: disk.to_vec().into() })
 }
 
-impl Role {
+impl Master {
     /// A node asks for the committed position. `sender_confirms`: the node's request also confirms this epoch.
     pub(super) fn on_sync(&mut self, asker: RequestKey, sender_confirms: bool, cx: &mut Context) {
-        let Some(master) = self.master() else { return };
-        if sender_confirms && master.confirm.is_majority_with(asker.node) {
+        if sender_confirms && self.confirm.is_majority_with(asker.node) {
             self.answer_synced(vec![asker], cx);
         } else {
-            master.confirm.ask(asker);
+            self.confirm.ask(asker);
         }
-    }
-
-    /// Answers a proxy that collects the confirmations itself.
-    pub fn confirm_to_proxy(
-        &self,
-        question: &proxy::Confirm,
-        incarnation: u64,
-        cx: &mut Context,
-    ) -> proxy::ConfirmReply {
-        let voter =
-            identify(cx.setup.id, cx).filter(|_| voter::confirms(Epoch(question.epoch), cx));
-        let master = voter.as_ref().and_then(|_| self.position_for(question, incarnation, cx));
-        proxy::ConfirmReply { round: question.round, voter, master }
     }
 
     fn position_for(
@@ -71,21 +58,20 @@ impl Role {
         incarnation: u64,
         cx: &mut Context,
     ) -> Option<MasterPosition> {
-        let Role::Master(master) = self else { return None };
-        if !master.open || master.epoch.0 != question.epoch {
+        if !self.open || self.epoch.0 != question.epoch {
             return None;
         }
         let committed = cx.file.committed();
         // The registration shows that the proxy's position belongs to this history.
-        let followed = master.node_of_proxy(BootId(question.proxy), incarnation)?;
+        let followed = self.node_of_proxy(BootId(question.proxy), incarnation)?;
         // The proxy waits until the node that it follows has forwarded this position.
         cx.peers.note_awaited(followed, committed);
         let members = cx.control.members().map(|member| member.id);
-        let voters = members.filter(|id| master.confirm.is_voter(*id));
+        let voters = members.filter(|id| self.confirm.is_voter(*id));
         Some(MasterPosition {
             committed_seq: committed.0,
             voters: voters.filter_map(|id| identify(id, cx)).collect(),
-            majority: master.confirm.majority() as u32,
+            majority: self.confirm.majority() as u32,
         })
     }
 
@@ -93,25 +79,20 @@ impl Role {
     pub fn poll_confirm(&mut self, cx: &mut Context) {
         let now = cx.now;
         let boot = cx.setup.boot;
-        let Some(master) = self.master() else { return };
-        let round = match master.confirm.begin() {
+        let round = match self.confirm.begin() {
             Some(round) => Some(round),
-            None => {
-                master.confirm.pending().filter(|_| master.confirm_sent.is_due(ASK_AGAIN_MS, now))
-            }
+            None => self.confirm.pending().filter(|_| self.confirm_sent.is_due(ASK_AGAIN_MS, now)),
         };
         if let Some(round) = round {
-            master.confirm_sent = RetryTimer::since(now);
-            let confirm = pb::Confirm { epoch: master.epoch.0, boot: boot.0, round };
-            let voters: Vec<NodeId> = master.followers.keys().copied().collect();
+            self.confirm_sent = RetryTimer::since(now);
+            let confirm = pb::Confirm { epoch: self.epoch.0, boot: boot.0, round };
+            let voters: Vec<NodeId> = self.followers.keys().copied().collect();
             for voter in voters {
                 cx.send(voter, Kind::Confirm(confirm));
             }
         }
-        if let Some(master) = self.master() {
-            let done = master.confirm.done();
-            self.answer_synced(done, cx);
-        }
+        let done = self.confirm.done();
+        self.answer_synced(done, cx);
     }
 
     pub fn on_confirm_reply(
@@ -121,9 +102,8 @@ impl Role {
         cx: &mut Context,
     ) -> HandlerResult {
         let boot = cx.setup.boot;
-        let Some(master) = self.master() else { return Ok(()) };
-        if (reply.epoch, reply.boot) == (master.epoch.0, boot.0) {
-            let done = master.confirm.confirmed(from, reply.round);
+        if (reply.epoch, reply.boot) == (self.epoch.0, boot.0) {
+            let done = self.confirm.confirmed(from, reply.round);
             self.answer_synced(done, cx);
         }
         Ok(())
@@ -134,6 +114,24 @@ impl Role {
             let seq = self.synced_to(&asker, cx);
             send_answer(asker, MasterAnswer::Synced(seq), cx);
         }
+    }
+}
+
+impl Role {
+    /// Answers a proxy that collects the confirmations itself.
+    pub fn confirm_to_proxy(
+        &self,
+        question: &proxy::Confirm,
+        incarnation: u64,
+        cx: &mut Context,
+    ) -> proxy::ConfirmReply {
+        let voter =
+            identify(cx.setup.id, cx).filter(|_| voter::confirms(Epoch(question.epoch), cx));
+        let master = match self.as_master() {
+            Some(master) if voter.is_some() => master.position_for(question, incarnation, cx),
+            _ => None,
+        };
+        proxy::ConfirmReply { round: question.round, voter, master }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use crate::delays::{DAMAGED_MASTER_PATIENCE_MS, DAMAGED_TAIL_PATIENCE_MS};
 use crate::node::handlers::role::Role;
+use crate::node::handlers::role::slave::Slave;
 use crate::node::state::{Context, DiskTaskPurpose, local_file};
 use crate::storage::CHECK_BLOCK;
 use crate::storage::loss::LossBound;
@@ -10,19 +11,20 @@ use crate::storage::task::DiskTask;
 impl Role {
     /// Whether this node is master and has damaged transactions that perhaps no other node has. Such transactions can
     /// be neither sent nor committed.
-    pub fn is_master_of_rot(&self, cx: &Context) -> bool {
+    pub fn has_damage_only_here(&self, cx: &Context) -> bool {
         let known = cx.file.shelf().end_of(cx.file.committed()).unwrap_or(0);
         let from = known - known % CHECK_BLOCK;
         matches!(self, Role::Master(_))
             && local_file::uncommitted_damage(from, DAMAGED_MASTER_PATIENCE_MS, cx).is_some()
     }
+}
 
+impl Slave {
     /// Handles a slave whose file ends with another history than its master's, but is damaged there, so that the two
     /// cannot be compared. The slave does what a start would do: it notes what it may have acknowledged, cuts off the
     /// damaged end, and fetches everything again. Until then it neither votes nor acknowledges.
     pub fn give_up_tail(&mut self, cx: &mut Context) {
-        let Role::Slave(slave) = &*self else { return };
-        let stuck = !slave.matched && cx.control.is_open() && cx.voter.quarantined().is_none();
+        let stuck = !self.matched && cx.control.is_open() && cx.voter.quarantined().is_none();
         if !stuck || cx.file.cutting() || cx.file.durable().seq != cx.file.tip().seq {
             return;
         }

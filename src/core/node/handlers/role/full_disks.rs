@@ -149,20 +149,15 @@ impl Master {
             && space_of(slave, bytes, cx) == VoterSpace::Short
             && fits_here(bytes + FREE_BYTES_MIN, cx)
     }
-}
-
-impl Role {
-    // ---- the master ----
 
     /// Whether the voters have the space for this commit.
     pub(super) fn has_space_for(&self, commit: &ForwardedCommit, cx: &mut Context) -> bool {
-        let Role::Master(master) = self else { return false };
         if !cx.file.has_reserve() {
             return true;
         }
         let bytes = transaction_bytes(commit);
         local_file::measure_space(bytes, cx);
-        master.admission(bytes, cx) == Admission::Append
+        self.admission(bytes, cx) == Admission::Append
     }
 
     /// Keeps a commit that does not fit. The delay also keeps clients that retry at once from spinning.
@@ -172,17 +167,15 @@ impl Role {
         commit: Arc<ForwardedCommit>,
         cx: &Context,
     ) {
-        let Some(master) = self.master() else { return };
         let bytes = transaction_bytes(&commit);
-        master.without_space.waiting.push(WaitingCommit { asker, commit, bytes, since: cx.now });
+        self.without_space.waiting.push(WaitingCommit { asker, commit, bytes, since: cx.now });
     }
 
     /// Makes the refusal of a commit final, and reports it.
     pub(super) fn refuse_for_space(&mut self, commit: &ForwardedCommit, cx: &mut Context) {
-        let Some(master) = self.master() else { return };
         cx.file.note_refused(commit.commit_id);
         let bytes = transaction_bytes(commit);
-        let before = master.without_space.last_refusal.replace((bytes, cx.now));
+        let before = self.without_space.last_refusal.replace((bytes, cx.now));
         if before.is_none_or(|(_, at)| cx.now.since_ms(at) >= NO_SPACE_REPORTED_MS) {
             slog::error!(cx.log, "commits are refused, because too few voters have disk space for them: free disk \
                 space; `packmaster ctl status` shows where"; "commit_bytes" => bytes);
@@ -201,16 +194,15 @@ impl Role {
 
     fn take_due_commit(&mut self, cx: &Context) -> Option<WaitingCommit> {
         let is_handing_over = self.holds_for(cx).is_some();
-        let master = self.master()?;
-        if is_handing_over || master.preparing.is_some() {
+        if is_handing_over || self.preparing.is_some() {
             return None;
         }
         loop {
-            let mut waiting = master.without_space.waiting.iter();
-            let index = waiting.position(|waiting| master.is_due(waiting, cx))?;
-            let due = master.without_space.waiting.remove(index);
+            let mut waiting = self.without_space.waiting.iter();
+            let index = waiting.position(|waiting| self.is_due(waiting, cx))?;
+            let due = self.without_space.waiting.remove(index);
             // The next process of the node may have given the same oids to other sessions.
-            if master.has_registered(&due.asker) {
+            if self.has_registered(&due.asker) {
                 return Some(due);
             }
         }
@@ -218,17 +210,14 @@ impl Role {
 
     /// The length of a waiting commit that fits on enough other voters, but not on this master.
     fn bytes_for_other_master(&self, cx: &Context) -> Option<u64> {
-        let Role::Master(master) = self else { return None };
-        let lengths = master.without_space.waiting.iter().map(|waiting| waiting.bytes);
+        let lengths = self.without_space.waiting.iter().map(|waiting| waiting.bytes);
         lengths
-            .filter(|bytes| {
-                !fits_here(*bytes, cx) && master.admission(*bytes, cx) == Admission::Wait
-            })
+            .filter(|bytes| !fits_here(*bytes, cx) && self.admission(*bytes, cx) == Admission::Wait)
             .max()
     }
+}
 
-    // ---- a slave ----
-
+impl Role {
     /// Lets a slave that has waited for space take appends again.
     pub fn poll_awaited_space(&mut self, cx: &mut Context) {
         if cx.file.has_awaited_space() {
@@ -239,14 +228,12 @@ impl Role {
         }
     }
 
-    // ---- heartbeats ----
-
     /// Says that the disk is full or nearly full; None if it is neither.
     pub(super) fn space_failure(&self, cx: &Context) -> Option<String> {
         if cx.file.is_disk_full() {
             return Some("its disk is full".to_owned());
         }
-        if let Some(bytes) = self.bytes_for_other_master(cx) {
+        if let Some(bytes) = self.as_master().and_then(|master| master.bytes_for_other_master(cx)) {
             return Some(format!("its disk has no space for a commit of {}", bytes_text(bytes)));
         }
         let free_bytes = cx.file.free_bytes().filter(|bytes| *bytes < FREE_BYTES_MIN)?;
@@ -257,15 +244,18 @@ impl Role {
         if !cx.file.has_reserve() {
             return;
         }
-        let refused_bytes = match self {
-            Role::Master(master) if master.open => master.refused_bytes(cx),
-            _ => None,
-        };
+        let refused_bytes = self
+            .as_master()
+            .filter(|master| master.open)
+            .and_then(|master| master.refused_bytes(cx));
         beat.space = Some(DiskSpace {
             commit_bytes: cx.file.commit_space_bytes(),
             is_full: cx.file.is_disk_full(),
             is_only_failure: !beat.failing.is_empty() && self.other_failure(cx).is_none(),
-            wanted_bytes: self.bytes_for_other_master(cx).unwrap_or(0),
+            wanted_bytes: self
+                .as_master()
+                .and_then(|master| master.bytes_for_other_master(cx))
+                .unwrap_or(0),
             refuses_commits: refused_bytes.is_some(),
             refused_bytes: refused_bytes.unwrap_or(0),
         });

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::delays::{HOLD_COMMITS_AGAIN_MS, HOLD_COMMITS_MS};
 use crate::failover::speed::Steps;
-use crate::node::handlers::role::Role;
+use crate::node::handlers::role::master::Master;
 use crate::node::state::{Context, speed};
 use crate::types::NodeId;
 
@@ -19,17 +19,20 @@ use crate::types::NodeId;
 pub struct HandoverCommitHold {
     /// The slave for which commits are held, and until when, in microseconds of the monotonic clock.
     hold: Option<(NodeId, u64)>,
-    said: bool,
+    /// A heartbeat was sent for the news that the slave has everything.
+    is_reported: bool,
 }
 
-impl Role {
+impl Master {
     /// Begins to hold commits for `transfer_target`. The leader repeats this request; after a failed attempt there is a
     /// pause.
     pub fn hold_commits(&mut self, transfer_target: NodeId, cx: &mut Context) {
         let now = cx.now;
         let hold_us = (HOLD_COMMITS_MS + speed::ms_for(Steps::COMMIT, cx)) * 1000;
-        let Some(master) = self.master().filter(|master| master.open) else { return };
-        let hold = &mut master.handover.hold;
+        if !self.open {
+            return;
+        }
+        let hold = &mut self.handover.hold;
         if hold.is_none_or(|(_, until_us)| now.mono_us >= until_us + HOLD_COMMITS_AGAIN_MS * 1000) {
             *hold = Some((transfer_target, now.mono_us + hold_us));
             slog::info!(cx.log, "pack: commits are held, to hand over"; "to" => transfer_target.0);
@@ -38,44 +41,39 @@ impl Role {
 
     /// Stops holding commits, because the pack for which they were held has ended.
     pub fn end_hold(&mut self) {
-        if let Some(master) = self.master() {
-            master.handover = HandoverCommitHold::default();
-        }
+        self.handover = HandoverCommitHold::default();
     }
 
     /// The slave for which commits are held at present.
     pub fn holds_for(&self, cx: &Context) -> Option<NodeId> {
-        let Role::Master(master) = self else { return None };
         let holding = |(_, until_us): &(NodeId, u64)| cx.now.mono_us < *until_us;
-        master.handover.hold.filter(holding).map(|(transfer_target, _)| transfer_target)
+        self.handover.hold.filter(holding).map(|(transfer_target, _)| transfer_target)
     }
 
     /// The slave for which commits are held, if it has all of the master's transactions.
     pub fn drained_for(&self, cx: &Context) -> Option<NodeId> {
         let transfer_target = self.holds_for(cx)?;
-        let Role::Master(master) = self else { return None };
         let tip = cx.file.tip();
         let has_all =
-            master.followers.get(&transfer_target).is_some_and(|follower| follower.acked() == tip);
+            self.followers.get(&transfer_target).is_some_and(|follower| follower.acked() == tip);
         (has_all && cx.file.committed() == tip.seq).then_some(transfer_target)
     }
 
     /// Advances the handover. Returns false while commits are held.
     pub fn poll_handover(&mut self, cx: &mut Context) -> bool {
-        let (drained, holding) = (self.drained_for(cx).is_some(), self.holds_for(cx).is_some());
-        let Some(master) = self.master() else { return true };
-        if drained && !std::mem::replace(&mut master.handover.said, drained) {
+        let holding = self.holds_for(cx).is_some();
+        if self.drained_for(cx).is_some() && !self.handover.is_reported {
+            self.handover.is_reported = true;
             cx.heartbeat_soon();
         } else if !holding {
-            master.handover.said = false;
+            self.handover.is_reported = false;
         }
         !holding
     }
 
     /// When the master stops holding commits for a handover, in microseconds of the monotonic clock.
     pub fn handover_due_us(&self) -> Option<u64> {
-        let Role::Master(master) = self else { return None };
-        let (_, until_us) = master.handover.hold.filter(|_| !master.held.is_empty())?;
+        let (_, until_us) = self.handover.hold.filter(|_| !self.held.is_empty())?;
         Some(until_us)
     }
 }

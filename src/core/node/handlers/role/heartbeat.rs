@@ -29,7 +29,7 @@ impl Role {
                 the disk of one of the two nodes was reset"
                 .into());
         }
-        if self.is_master_of_rot(cx) {
+        if self.has_damage_only_here(cx) {
             return Some(
                 "transactions that the other nodes lack are damaged on its disk".to_string(),
             );
@@ -65,21 +65,25 @@ impl Role {
 
     /// Fills in the role's fields of a heartbeat.
     pub fn fill_heartbeat(&self, beat: &mut Beat, cx: &Context) {
-        beat.open = self.is_open_master();
         beat.in_step = self.in_step(cx);
         beat.failing = self.failing(cx).unwrap_or_default();
-        beat.drained_for = self.drained_for(cx).map_or(0, |transfer_target| transfer_target.0);
         self.put_space(beat, cx);
-        self.put_voters(beat, cx);
-        beat.opening_moved_bytes = self.opening_moved_bytes();
-        beat.acknowledged_seq = if beat.open { cx.acknowledged.upto().0 } else { 0 };
+        let Some(master) = self.as_master() else { return };
+        beat.open = master.open;
+        beat.drained_for = master.drained_for(cx).map_or(0, |transfer_target| transfer_target.0);
+        master.put_voters(beat, cx);
+        beat.opening_moved_bytes = master.opening_moved_bytes();
+        beat.acknowledged_seq = if master.open { cx.acknowledged.upto().0 } else { 0 };
     }
 
     pub fn put_report(&self, report: &mut NodeReport, cx: &Context) {
-        if let Role::Slave(slave) = self {
-            report.lag_bytes = slave.announced.offset.saturating_sub(cx.file.durable().offset);
+        match self {
+            Role::Master(master) => master.put_durability(report, cx),
+            Role::Slave(slave) => {
+                report.lag_bytes = slave.announced.offset.saturating_sub(cx.file.durable().offset);
+            }
+            Role::None => {}
         }
-        self.put_durability(report, cx);
     }
 
     /// What the node is doing, for the status.

@@ -10,7 +10,7 @@ use crate::durus::{
     UncommittedTail, allowed_turn_ms,
 };
 use crate::mutants::{self, Mutant};
-use crate::node::handlers::role::Role;
+use crate::node::handlers::role::master::Master;
 use crate::node::handlers::role::serve::{RequestKey, send_answer, send_sign_of_life};
 use crate::node::state::Context;
 use crate::types::{Oid, Seq};
@@ -36,7 +36,7 @@ fn send_still_waiting(asker: RequestKey, thread: Option<ClientThread>, cx: &mut 
     }
 }
 
-impl Role {
+impl Master {
     /// A session asks for a turn. `poll_held` grants it.
     pub(super) fn on_turn_request(
         &mut self,
@@ -44,7 +44,6 @@ impl Role {
         request: TurnRequest,
         cx: &mut Context,
     ) {
-        let Some(master) = self.master() else { return };
         let TurnRequest { changes_after, thread, .. } = request;
         let max_ms = cx.setup.limits.turn_ms_max().min(cx.settings.turn_ms_max);
         let Some(hold_ms) = allowed_turn_ms(&request, max_ms) else {
@@ -52,7 +51,7 @@ impl Role {
         };
         let session = asker.session(request.session);
         let request = TurnRequest { hold_ms, ..request };
-        match master.turns.ask(QueuedTurn { asker, id: asker.id, session, request }, cx.now) {
+        match self.turns.ask(QueuedTurn { asker, id: asker.id, session, request }, cx.now) {
             TurnStatus::Queued => {}
             TurnStatus::StillWaiting => send_still_waiting(asker, thread, cx),
             TurnStatus::MayContinue => send_grant(asker, changes_after, cx),
@@ -61,15 +60,12 @@ impl Role {
 
     /// Ends the turn that the session requested before this request, since the session no longer needs it.
     pub fn end_turn(&mut self, asker: &RequestKey, session: u64) {
-        if let Some(master) = self.master() {
-            master.turns.end(asker.session(session), asker.id);
-        }
+        self.turns.end(asker.session(session), asker.id);
     }
 
     /// Answers a repeated request for a commit that is delayed.
     pub(super) fn answer_held(&mut self, asker: RequestKey, cx: &mut Context) {
-        let Some(master) = self.master() else { return };
-        let held = master.held.iter().find(|(held, _)| *held == asker);
+        let held = self.held.iter().find(|(held, _)| *held == asker);
         send_still_waiting(asker, held.and_then(|(_, commit)| commit.thread), cx);
     }
 
@@ -80,67 +76,59 @@ impl Role {
         commit: Arc<ForwardedCommit>,
         cx: &mut Context,
     ) -> Option<Arc<ForwardedCommit>> {
-        let (now, handing_over) = (cx.now, self.holds_for(cx).is_some());
-        let Some(master) = self.master() else { return Some(commit) };
         let session = asker.session(commit.session);
         let exists = |oid| cx.file.shelf().contains(oid);
-        let is_free = !handing_over && master.preparing.is_none();
-        if is_free && !master.turns.holds_back(session, &commit, &exists, now) {
+        let is_free = self.holds_for(cx).is_none() && self.preparing.is_none();
+        if is_free && !self.turns.holds_back(session, &commit, &exists, cx.now) {
             return Some(commit);
         }
         if is_free {
             // The data has arrived, and other commits must not wait for an attempt turn because this one does.
-            master.turns.end_commit_turn(session, asker.id);
+            self.turns.end_commit_turn(session, asker.id);
         } else {
-            master.held_for_other_reason = true;
+            self.held_for_other_reason = true;
         }
-        master.held.push((asker, commit));
+        self.held.push((asker, commit));
         None
     }
 
     /// Whether the commit of this request is delayed, or is being built.
     pub fn is_held(&self, asker: &RequestKey) -> bool {
-        let Role::Master(master) = self else { return false };
-        master.held.iter().any(|(held, _)| held == asker)
-            || master.without_space.has(asker)
-            || master.preparing.as_ref().is_some_and(|large| large.asker == *asker)
+        self.held.iter().any(|(held, _)| held == asker)
+            || self.without_space.has(asker)
+            || self.preparing.as_ref().is_some_and(|large| large.asker == *asker)
     }
 
     /// Answers clients that wait for the first root: with the committed seq if the root exists, or with 0 if the client
     /// may create the root.
     pub fn poll_first_root(&mut self, cx: &mut Context) {
-        let (now, committed) = (cx.now, cx.file.committed());
+        if !self.open {
+            return;
+        }
         let has_root = cx.file.shelf().contains(Oid::ROOT);
-        let Some(master) = self.master().filter(|master| master.open) else { return };
-        let mut told = Vec::new();
+        let mut answers = Vec::new();
         if has_root {
-            told.extend(master.first_root.all().map(|asker| (asker, committed)));
+            answers.extend(self.first_root.all().map(|asker| (asker, cx.file.committed())));
         }
-        master.first_root.set_holder(master.oids.owner(Oid::ROOT));
-        while let Some(asker) = master.first_root.next(now) {
-            told.push((asker, Seq(0)));
+        self.first_root.set_holder(self.oids.owner(Oid::ROOT));
+        while let Some(asker) = self.first_root.next(cx.now) {
+            answers.push((asker, Seq(0)));
         }
-        for (asker, seq) in told {
+        for (asker, seq) in answers {
             send_answer(asker, MasterAnswer::Root(seq), cx);
         }
     }
 
     /// When the next client may be allowed to create the root, in microseconds of the monotonic clock.
     pub fn first_root_due_us(&self) -> Option<u64> {
-        match self {
-            Role::Master(master) => master.first_root.due_us(),
-            _ => None,
-        }
+        self.first_root.due_us()
     }
 
     /// When a turn ends or may begin, in microseconds of the monotonic clock.
     pub fn turn_due_us(&self) -> Option<u64> {
-        let Role::Master(master) = self else { return None };
-        master.turns.due_us()
+        self.turns.due_us()
     }
-}
 
-impl Role {
     /// Checks the delayed commits. Then grants the next turn, whose client is told of all these commits.
     pub fn poll_held(&mut self, cx: &mut Context) {
         if !self.poll_handover(cx) {
@@ -148,13 +136,13 @@ impl Role {
         }
         // A delayed commit may be large, and is being built then. If a turn began meanwhile, that commit would be
         // delayed again, and built again after that.
-        while let Some(master) = self.master().filter(|master| master.preparing.is_none()) {
-            let is_other_reason_over = std::mem::take(&mut master.held_for_other_reason);
-            if master.turns.take_ended(cx.now) || is_other_reason_over {
+        while self.preparing.is_none() {
+            let is_other_reason_over = std::mem::take(&mut self.held_for_other_reason);
+            if self.turns.take_ended(cx.now) || is_other_reason_over {
                 self.check_held(cx);
                 continue;
             }
-            if let Some(turn) = master.turns.begin(cx.now) {
+            if let Some(turn) = self.turns.begin(cx.now) {
                 send_grant(turn.asker, turn.request.changes_after, cx);
             }
             break;
@@ -162,13 +150,12 @@ impl Role {
     }
 
     fn check_held(&mut self, cx: &mut Context) {
-        let Some(master) = self.master() else { return };
-        let mut held = std::mem::take(&mut master.held);
+        let mut held = std::mem::take(&mut self.held);
         // The next process of the node may have given the same oids to other sessions.
-        held.retain(|(asker, _)| master.has_registered(asker));
+        held.retain(|(asker, _)| self.has_registered(asker));
         // The commit for which the others have waited goes first.
         held.sort_by_key(|(asker, commit)| {
-            !master.turns.was_granted_to(asker.session(commit.session))
+            !self.turns.was_granted_to(asker.session(commit.session))
         });
         for (asker, commit) in held {
             if let Err(why) = self.on_commit(asker, commit, cx) {

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::durus::ForwardedCommit;
-use crate::node::handlers::role::Role;
 use crate::node::handlers::role::full_disks::WithoutSpace;
+use crate::node::handlers::role::master::Master;
 use crate::node::handlers::role::serve::RequestKey;
 use crate::node::state::Context;
 use crate::shelf::TxBuilder;
@@ -29,31 +29,27 @@ pub(super) fn is_large(commit: &ForwardedCommit, cx: &Context) -> bool {
     commit.bytes() > cx.setup.pacing.piece_max
 }
 
-impl Role {
+impl Master {
     /// Begins to build the commit's transaction. `continue_large_commit` does the rest.
     pub fn prepare(&mut self, asker: RequestKey, commit: Arc<ForwardedCommit>, cx: &mut Context) {
         let building = TxBuilder::new(&cx.file.tip().chain, &commit.records);
-        let Some(master) = self.master() else { return };
-        assert!(master.preparing.is_none(), "other commits are held meanwhile");
-        master.preparing = Some(LargeCommit { asker, commit, building });
+        assert!(self.preparing.is_none(), "other commits are held meanwhile");
+        self.preparing = Some(LargeCommit { asker, commit, building });
     }
 
     pub fn is_preparing(&self) -> bool {
-        matches!(self, Role::Master(master) if master.preparing.is_some())
+        self.preparing.is_some()
     }
-}
 
-impl Role {
     /// Builds the next piece. After the last one the commit is appended.
     pub fn continue_large_commit(&mut self, cx: &mut Context) {
         let bytes_max = cx.setup.pacing.piece_max as usize;
-        let Some(master) = self.master() else { return };
         let is_made =
             |large: &mut LargeCommit| large.building.go_on(&large.commit.records, bytes_max);
-        let Some(made) = master.preparing.take_if(is_made) else { return };
+        let Some(made) = self.preparing.take_if(is_made) else { return };
         let LargeCommit { asker, commit, building } = made;
         // The next process of the node may have given the same oids to other sessions.
-        if !master.has_registered(&asker) {
+        if !self.has_registered(&asker) {
             return;
         }
         let Some(commit) = self.unless_held(asker, commit, cx) else { return };

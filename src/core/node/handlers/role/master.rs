@@ -1,7 +1,7 @@
 //! The master's part of replication: opens the epoch, streams transactions to the slaves, counts their
 //! acknowledgements, and commits.
 
-mod missed;
+pub mod missed;
 mod stream;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -18,13 +18,12 @@ use crate::durus::{
     TurnQueue,
 };
 use crate::mutants::{self, Mutant};
-use crate::node::handlers::role::Role;
 use crate::node::handlers::role::full_disks::CommitsWithoutSpace;
 use crate::node::handlers::role::handover::HandoverCommitHold;
 use crate::node::handlers::role::large_commits::LargeCommit;
 use crate::node::handlers::role::register::OidHolderRegistration;
 use crate::node::handlers::role::serve::{OidRequest, RequestKey};
-use crate::node::state::{Context, Event, HandlerResult, MastershipInfo, bad, local_file};
+use crate::node::state::{Context, Event, HandlerResult, bad, local_file};
 use crate::replication::confirm::ReadConfirmRounds;
 use crate::replication::follower::{AppendAck, FollowerProgress};
 use crate::replication::points::newest_match;
@@ -136,9 +135,7 @@ impl Master {
             without_space: CommitsWithoutSpace::default(),
         }
     }
-}
 
-impl Master {
     /// Makes every other data member a slave. `tip`: the end of this node's file, where a new slave's stream begins.
     pub fn lead_all(&mut self, tip: Tip, cx: &Context) {
         let is_other = |id: &NodeId| *id != cx.setup.id;
@@ -167,42 +164,22 @@ pub(super) fn next_time_us(cx: &Context) -> u64 {
     cx.clock.next_transaction_us(cx.file.shelf().last_time_us())
 }
 
-impl Role {
-    /// The epoch of this node's mastership, if it is master.
-    pub fn master_of(&self) -> Option<MastershipInfo> {
-        match self {
-            Role::Master(master) => Some(MastershipInfo { epoch: master.epoch, open: master.open }),
-            _ => None,
-        }
-    }
-
-    pub fn master(&mut self) -> Option<&mut Master> {
-        match self {
-            Role::Master(master) => Some(master),
-            _ => None,
-        }
-    }
-
-    pub fn is_open_master(&self) -> bool {
-        matches!(self, Role::Master(master) if master.open)
-    }
-
+impl Master {
     fn start_epoch(&mut self, cx: &mut Context) {
         let before = cx.file.tip();
         let time_us = next_time_us(cx);
-        let Role::Master(master) = self else { return };
-        let floor = master.floor.tip;
+        let floor = self.floor.tip;
         assert!(
             before.order() >= floor.order(),
             "LeaderCompleteness: elected at {before} below the floor {floor}"
         );
-        let epoch = master.epoch;
+        let epoch = self.epoch;
         let start = before.seq.next();
-        master.start = Some(start);
-        master.quorum = QuorumAckTracker::new(master.voters.iter().copied(), start);
+        self.start = Some(start);
+        self.quorum = QuorumAckTracker::new(self.voters.iter().copied(), start);
         // Members that are not voters follow, too, but their acknowledgements do not count.
-        master.followers = BTreeMap::new();
-        master.lead_all(before, cx);
+        self.followers = BTreeMap::new();
+        self.lead_all(before, cx);
         slog::info!(cx.log, "elected: opening the epoch"; "epoch" => epoch.0, "seq" => start.0);
         let meta = TxMeta {
             kind: shelf::TransactionKind::EpochStart,
@@ -235,11 +212,8 @@ impl Role {
         assert!(meta.epoch >= tip.epoch, "ChainEpochMonotone: {} after {tip}", meta.epoch);
         cx.file.extend(&tx, built.bytes.clone());
         local_file::write_appended(tip.offset, built.bytes, cx);
-        let me = cx.setup.id;
-        if mutants::broken(Mutant::OwnUnsyncedCounts)
-            && let Some(master) = self.master()
-        {
-            master.quorum.acked(me, meta.seq);
+        if mutants::broken(Mutant::OwnUnsyncedCounts) {
+            self.quorum.acked(cx.setup.id, meta.seq);
         }
     }
 
@@ -257,10 +231,9 @@ impl Role {
                 "node {from} has no common point with this node, not even the seal"
             ));
         };
-        let Some(master) = self.master() else { return Ok(()) };
-        let epoch = master.epoch;
+        let epoch = self.epoch;
         if found.newer_mismatch.is_none() {
-            if let Some(follower) = master.followers.get_mut(&from) {
+            if let Some(follower) = self.followers.get_mut(&from) {
                 follower.mismatched(found.point, number.unwrap_or(0));
                 if number.is_none() {
                     follower.restart_from(found.point);
@@ -282,7 +255,9 @@ impl Role {
 
     /// Opens the epoch once a majority has the epoch start: from now on this master accepts commits and allocates oids.
     pub fn open(&mut self, cx: &mut Context) {
-        let now = cx.now;
+        if self.open {
+            return;
+        }
         let base = FileOidBounds {
             unused: cx.file.shelf().base_unused().cloned(),
             map_end: cx.file.shelf().map_end(),
@@ -290,26 +265,22 @@ impl Role {
             packed_below: cx.control.packed_below(),
         };
         let oid_limit = cx.control.oid_limit();
-        let Some(master) = self.master() else { return };
-        master.open = true;
-        master.opened_at = Some(now);
-        let blocks = std::mem::take(&mut master.oid_blocks);
-        master.oids = OidPool::new(base, oid_limit);
+        self.open = true;
+        self.opened_at = Some(cx.now);
+        let blocks = std::mem::take(&mut self.oid_blocks);
+        self.oids = OidPool::new(base, oid_limit);
         for (from, below) in blocks {
-            master.oids.add_block(from, below);
+            self.oids.add_block(from, below);
         }
-        let epoch = master.epoch;
+        let epoch = self.epoch;
         slog::info!(cx.log, "open: serving as master"; "epoch" => epoch.0, "oid_limit" => oid_limit.0);
         self.register_kept(cx);
         cx.heartbeat_soon();
     }
-}
 
-impl Role {
     /// Begins the epoch once this node has all the required data. Then does all periodic work of a master.
-    pub fn poll_master(&mut self, is_fetching: bool, cx: &mut Context) {
-        let Role::Master(master) = &*self else { return };
-        if master.start.is_none() {
+    pub fn poll(&mut self, is_fetching: bool, cx: &mut Context) {
+        if self.start.is_none() {
             if !self.may_start(is_fetching, cx) {
                 return;
             }
@@ -327,15 +298,13 @@ impl Role {
     /// Whether the elected node can begin its epoch: it must have the agreed file, with everything up to the greatest
     /// reported position.
     fn may_start(&mut self, is_fetching: bool, cx: &mut Context) -> bool {
-        let Role::Master(master) = &*self else { return false };
-        let (floor, holder) = (master.floor, master.floor_holder);
         if !local_file::is_current_file(cx) || cx.file.cutting() || cx.voter.quarantined().is_some()
         {
             return false;
         }
-        let lacking = cx.file.tip().order() < floor.tip.order();
+        let lacking = cx.file.tip().order() < self.floor.tip.order();
         if lacking && !mutants::broken(Mutant::FloorNotFetched) {
-            cx.emit(Event::LacksFloor(floor, holder));
+            cx.emit(Event::LacksFloor(self.floor, self.floor_holder));
             return false;
         }
         !is_fetching
@@ -350,15 +319,14 @@ impl Role {
         reply: pb::AppendReply,
         cx: &mut Context,
     ) -> HandlerResult {
-        let Role::Master(master) = &*self else { return Ok(()) };
         // An acknowledgement names the epoch, the boot, the generation and the base hash. If one of them differs, it is
         // not for this mastership.
-        let of_this_epoch = reply.epoch == master.epoch.0 || mutants::broken(Mutant::OldEpochReply);
+        let of_this_epoch = reply.epoch == self.epoch.0 || mutants::broken(Mutant::OldEpochReply);
         if !of_this_epoch
             || reply.boot != cx.setup.boot.0
             || reply.generation != cx.file.generation().0
             || reply.base_hash[..] != cx.file.base_hash().0
-            || !master.followers.contains_key(&from)
+            || !self.followers.contains_key(&from)
         {
             return Ok(());
         }
@@ -378,8 +346,8 @@ impl Role {
             let number = reply.number;
             let incoming = reply.incoming.as_deref().map(wire::incoming).transpose();
             let incoming = incoming.map_err(text)?;
-            let said = ParsedAck { durable, written, number, incoming };
-            return self.on_acknowledged(from, &said, reply.recovering, cx);
+            let ack = ParsedAck { durable, written, number, incoming };
+            return self.on_acknowledged(from, &ack, reply.recovering, cx);
         }
         let points = wire::tips("points", &reply.points).map_err(text)?;
         self.on_mismatch(from, &points, (!reply.hello).then_some(reply.number), cx)
@@ -388,11 +356,11 @@ impl Role {
     fn on_acknowledged(
         &mut self,
         from: NodeId,
-        said: &ParsedAck,
+        ack: &ParsedAck,
         recovering: bool,
         cx: &mut Context,
     ) -> HandlerResult {
-        let durable = said.durable;
+        let durable = ack.durable;
         let find = |tip| cx.file.shelf().find(tip).map_err(|error| error.to_string());
         let ours = find(&durable)?;
         if !ours && !mutants::broken(Mutant::AckBySeqOnly) {
@@ -400,39 +368,28 @@ impl Role {
             // difference.
             return Ok(());
         }
-        let Role::Master(master) = &*self else { return Ok(()) };
         // In a continuous stream of complete transactions, this node knows what the slave has written. Otherwise it
         // takes that position from the slave's answer.
-        let follower = master.followers.get(&from);
-        let asked =
+        let follower = self.followers.get(&from);
+        let needs_position =
             follower.is_some_and(|follower| !follower.is_streaming() || follower.is_sent_pieces());
-        let written = if asked && find(&said.written)? { said.written } else { durable };
-        let incoming = match said.incoming {
+        let written = if needs_position && find(&ack.written)? { ack.written } else { durable };
+        let incoming = match ack.incoming {
             Some((end, bytes)) if end.seq == written.seq.next() && find(&end)? => {
                 bytes.min(end.offset - written.offset)
             }
             _ => 0,
         };
-        let (now, number) = (cx.now, said.number);
-        let Some(master) = self.master() else { return Ok(()) };
-        if let Some(follower) = master.followers.get_mut(&from) {
-            follower.matched(AppendAck { durable, written, number, incoming }, now);
+        if let Some(follower) = self.followers.get_mut(&from) {
+            follower.matched(AppendAck { durable, written, number: ack.number, incoming }, cx.now);
         }
-        let epoch = master.epoch;
+        let epoch = self.epoch;
         let counts = !recovering || mutants::broken(Mutant::RecoveringCounts);
-        if counts && master.quorum.acked(from, durable.seq) {
+        if counts && self.quorum.acked(from, durable.seq) {
             cx.peers.health_mut().on_acked(from, epoch.0, durable.seq.0);
             self.advance_commit(cx);
         }
         Ok(())
-    }
-    /// More of this node's own file is durable.
-    pub fn on_durable(&mut self, cx: &mut Context) {
-        match &*self {
-            Role::Master(_) => self.on_own_durable(cx),
-            Role::Slave(_) => self.acknowledge(cx),
-            Role::None => {}
-        }
     }
 
     // ---- commit ----
@@ -440,30 +397,27 @@ impl Role {
     /// More of the master's own file is durable, which counts like a slave's acknowledgement.
     pub fn on_own_durable(&mut self, cx: &mut Context) {
         let seq = cx.file.durable().seq;
-        let (promised, me) = (cx.voter.promised(), cx.setup.id);
-        let Some(master) = self.master() else { return };
-        assert_eq!(master.epoch, promised, "a fenced master has no role");
-        if master.start.is_some_and(|start| seq >= start) && master.quorum.acked(me, seq) {
+        assert_eq!(self.epoch, cx.voter.promised(), "a fenced master has no role");
+        if self.start.is_some_and(|start| seq >= start) && self.quorum.acked(cx.setup.id, seq) {
             self.advance_commit(cx);
         }
     }
 
     pub(super) fn advance_commit(&mut self, cx: &mut Context) {
         let known = cx.file.committed();
-        let Some(master) = self.master() else { return };
-        if master.has_new_voters {
+        if self.has_new_voters {
             return cx.heartbeat_soon();
         }
-        let Some(committed) = master.quorum.committed().filter(|seq| *seq > known) else {
+        let Some(committed) = self.quorum.committed().filter(|seq| *seq > known) else {
             // Only the acknowledged position may have changed.
             return self.advance_acknowledged(cx);
         };
-        let start = master.start.expect("nothing is acknowledged before the start");
+        let start = self.start.expect("nothing is acknowledged before the start");
         let own = committed >= start || mutants::broken(Mutant::CommitByCounting);
         assert!(own, "CommitNeedsOwnEpoch: {committed} before the start {start}");
         cx.file.commit_to(committed);
         self.advance_acknowledged(cx);
-        if !self.is_open_master() {
+        if !self.open {
             cx.emit(Event::Open);
         }
     }

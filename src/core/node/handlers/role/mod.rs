@@ -24,7 +24,7 @@ use crate::control::{Mastership, State};
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::master::Master;
 use crate::node::handlers::role::slave::Slave;
-use crate::node::state::{Context, consensus, local_file, members};
+use crate::node::state::{Context, MastershipInfo, consensus, local_file, members};
 use crate::replication::wire;
 use crate::types::NodeId;
 
@@ -38,28 +38,52 @@ pub enum Role {
 }
 
 impl Role {
+    pub fn master(&mut self) -> Option<&mut Master> {
+        if let Role::Master(master) = self { Some(master) } else { None }
+    }
+
+    pub fn as_master(&self) -> Option<&Master> {
+        if let Role::Master(master) = self { Some(master) } else { None }
+    }
+
+    pub fn slave(&mut self) -> Option<&mut Slave> {
+        if let Role::Slave(slave) = self { Some(slave) } else { None }
+    }
+
+    /// The epoch of this node's mastership, if it is master.
+    pub fn mastership(&self) -> Option<MastershipInfo> {
+        self.as_master().map(|master| MastershipInfo { epoch: master.epoch, open: master.open })
+    }
+
     /// The replicated state has changed.
     pub fn on_control_changed(&mut self, before: &State, cx: &mut Context) {
         if let Some(master) = self.master() {
-            master.pack_asked.reset();
-            let is_new = before.members_changed() != cx.control.members_changed();
-            if is_new && master.start.is_some() {
-                master.lead_all(cx.file.tip(), cx);
-            }
+            master.on_members_and_oids_changed(before, cx);
         }
-        if cx.control.oid_limit() > before.oid_limit() {
-            self.on_oid_block(cx.control.epoch(), before.oid_limit(), cx);
-        }
-        let all = before.proxies().chain(cx.control.proxies()).map(|(id, _)| id);
-        let changed: Vec<_> =
-            all.filter(|id| before.enrolled(*id) != cx.control.enrolled(*id)).collect();
-        changed.into_iter().for_each(|proxy| self.on_enrollment(proxy, cx));
         let durability = cx.settings.durability;
         consensus::adopt_settings(cx);
-        if cx.settings.durability != durability {
-            self.advance_acknowledged(cx);
+        if let Some(master) = self.master() {
+            if cx.settings.durability != durability {
+                master.advance_acknowledged(cx);
+            }
+            master.open_if_settled(cx);
         }
-        self.open_if_settled(cx);
+    }
+
+    /// More of this node's own file is durable.
+    pub fn on_durable(&mut self, cx: &mut Context) {
+        match self {
+            Role::Master(master) => master.on_own_durable(cx),
+            Role::Slave(slave) => slave.acknowledge(cx),
+            Role::None => {}
+        }
+    }
+
+    /// If this node is a slave, tells the master that it can take appends now.
+    pub fn hello_master(&mut self, cx: &mut Context) {
+        if let Some(slave) = self.slave() {
+            slave.hello_master(cx);
+        }
     }
 
     /// A master was elected in the epoch that this node has promised: this node takes its role.
@@ -97,22 +121,38 @@ impl Role {
             }
         }
     }
+}
+
+impl Master {
+    /// Follows the changes of members, oid blocks and proxies since the replicated state `before`.
+    fn on_members_and_oids_changed(&mut self, before: &State, cx: &mut Context) {
+        self.pack_asked.reset();
+        if before.members_changed() != cx.control.members_changed() && self.start.is_some() {
+            self.lead_all(cx.file.tip(), cx);
+        }
+        if cx.control.oid_limit() > before.oid_limit() {
+            self.on_oid_block(cx.control.epoch(), before.oid_limit(), cx);
+        }
+        let all = before.proxies().chain(cx.control.proxies()).map(|(id, _)| id);
+        let changed =
+            Vec::from_iter(all.filter(|id| before.enrolled(*id) != cx.control.enrolled(*id)));
+        for proxy in changed {
+            self.on_enrollment(proxy, cx);
+        }
+    }
 
     /// A new connection to a slave is open.
     pub fn on_peer_up(&mut self, peer: NodeId, cx: &Context) {
-        if let Role::Master(master) = self
-            && let Some(follower) = master.followers.get_mut(&peer)
-        {
+        if let Some(follower) = self.followers.get_mut(&peer) {
             follower.on_connection(cx.now);
         }
     }
 
     /// When the master must next send something to a slave, in microseconds of the monotonic clock.
     pub fn followers_due_us(&self, cx: &Context) -> Option<u64> {
-        let Role::Master(master) = self else { return None };
-        let due = master.followers.values().filter_map(|follower| follower.deadline_us()).min()?;
+        let due = self.followers.values().filter_map(|follower| follower.deadline_us()).min()?;
         // Data that must be repaired or fetched before it can be sent is tried again after 20 ms, not at once.
-        let waits = local_file::bad_from(cx).is_some() || master.missed.is_reading();
+        let waits = local_file::bad_from(cx).is_some() || self.missed.is_reading();
         let soonest = if waits { cx.now.mono_us + 20_000 } else { 0 };
         Some(due.max(soonest))
     }

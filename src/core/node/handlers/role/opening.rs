@@ -1,6 +1,7 @@
 //! The progress of an elected master toward opening its epoch.
 
 use crate::node::handlers::role::Role;
+use crate::node::handlers::role::master::Master;
 use crate::node::state::Context;
 
 impl Role {
@@ -15,11 +16,12 @@ impl Role {
             master.moved.is_at(place);
         }
     }
+}
 
+impl Master {
     /// Bytes that an elected master has transferred since its election, to its own disk and to its slaves.
     pub fn opening_moved_bytes(&self) -> u64 {
-        let Role::Master(master) = self else { return 0 };
-        let slaves = master.followers.values().map(|follower| follower.moved_bytes());
-        master.moved.bytes() + slaves.sum::<u64>()
+        let slaves = self.followers.values().map(|follower| follower.moved_bytes());
+        self.moved.bytes() + slaves.sum::<u64>()
     }
 }

@@ -23,8 +23,8 @@ impl Role {
             Some(leader) => self.report(leader, cx),
             None => self.report_to_leader(cx),
         }
-        if matches!(self, Role::Slave(_)) {
-            self.acknowledge(cx);
+        if let Some(slave) = self.slave() {
+            slave.acknowledge(cx);
         }
     }
 
@@ -86,11 +86,11 @@ impl Role {
         if let Role::Master(master) = &*self {
             slog::info!(cx.log, "no longer master"; "epoch" => master.epoch.0, "fenced_by" => epoch.0);
         }
-        let goes_on = match &*self {
+        let keeps_role = match &*self {
             Role::Master(_) => mutants::broken(Mutant::FencedMasterGoesOn),
             _ => mutants::broken(Mutant::PromiseNotRechecked),
         };
-        if !goes_on {
+        if !keeps_role {
             *self = Role::None;
             cx.emit(Event::Fenced);
         }

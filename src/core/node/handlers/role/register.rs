@@ -81,11 +81,15 @@ impl Master {
         if mutants::broken(Mutant::PositionNotProved) {
             return None;
         }
-        let (said, shelf) = (register.proxy?, cx.file.shelf());
+        let (enrollment, shelf) = (register.proxy?, cx.file.shelf());
         let (generation, tip) = (shelf.generation().0, shelf.tip().seq.0);
         // The epoch start that begins a generation comes after every position of an earlier generation.
-        let is_beyond = if said.generation < generation { said.seq >= tip } else { said.seq > tip };
-        if said.generation > generation || said.generation > 0 && is_beyond {
+        let is_beyond = if enrollment.generation < generation {
+            enrollment.seq >= tip
+        } else {
+            enrollment.seq > tip
+        };
+        if enrollment.generation > generation || enrollment.generation > 0 && is_beyond {
             return Some("it has seen transactions that the master does not have");
         }
         let limit = cx.control.oid_limit().max(shelf.next_free()).0;
@@ -127,27 +131,27 @@ impl Role {
         if register.proxy.is_none() && beat.is_some_and(|beat| beat.boot != register.boot) {
             return Ok(());
         }
-        if self.master().is_some_and(|master| master.open && master.epoch.0 == register.epoch) {
-            return self.register(from, register, cx);
+        match self.master() {
+            Some(master) if master.open => master.register_or_keep(from, register, cx),
+            _ => {
+                keep_for_coming_epoch(from, register, cx);
+                Ok(())
+            }
         }
-        // The sender may have learned of this node's election before this node has.
-        if register.epoch >= cx.voter.promised().0 {
-            keep(from, register, cx);
-        }
-        Ok(())
     }
+}
 
+impl Master {
     /// The proxy that holds the oid of a missing root, if another client waits for the root.
     pub fn root_blocker(&self) -> Option<BootId> {
-        let Role::Master(master) = self else { return None };
-        master.first_root.blocker()
+        self.first_root.blocker()
     }
 
     /// Processes the registrations that arrived before this master opened.
     pub(super) fn register_kept(&mut self, cx: &mut Context) {
-        let Some(epoch) = self.master().map(|master| master.epoch) else { return };
+        let epoch = self.epoch;
         let kept = std::mem::take(cx.peers.early_registers_mut()).into_values();
-        for (from, register) in kept.filter(|(_, said)| said.epoch == epoch.0) {
+        for (from, register) in kept.filter(|(_, register)| register.epoch == epoch.0) {
             let done = self.register(from, register, cx);
             cx.note_refused(from, done);
         }
@@ -155,15 +159,30 @@ impl Role {
 
     /// Raft has enrolled or forgotten this proxy.
     pub(super) fn on_enrollment(&mut self, proxy: BootId, cx: &mut Context) {
-        let Some(master) = self.master().filter(|master| master.open) else { return };
+        if !self.open {
+            return;
+        }
         let holder = SessionHost::Proxy(proxy);
-        master.registered.remove(&holder);
-        master.oids.unregister(holder);
+        self.registered.remove(&holder);
+        self.oids.unregister(holder);
         if let Some((from, register)) = cx.peers.early_registers_mut().remove(&holder) {
-            let done = self.on_register(from, register, cx);
+            let done = self.register_or_keep(from, register, cx);
             cx.note_refused(from, done);
         }
         self.update_usable_holes(cx);
+    }
+
+    fn register_or_keep(
+        &mut self,
+        from: NodeId,
+        register: pb::Register,
+        cx: &mut Context,
+    ) -> HandlerResult {
+        if register.epoch == self.epoch.0 {
+            return self.register(from, register, cx);
+        }
+        keep_for_coming_epoch(from, register, cx);
+        Ok(())
     }
 
     fn register(
@@ -172,7 +191,7 @@ impl Role {
         register: pb::Register,
         cx: &mut Context,
     ) -> HandlerResult {
-        let Some(said) = register.proxy else {
+        let Some(enrollment) = register.proxy else {
             self.take_registration(from, register, 0, cx);
             return Ok(());
         };
@@ -183,21 +202,19 @@ impl Role {
         }
         let proxy = register.boot;
         let command = match cx.control.enrolled(BootId(proxy)) {
-            None if said.enrolled == 0 && cx.control.proxies().len() >= PROXIES_MAX => {
+            None if enrollment.enrolled == 0 && cx.control.proxies().len() >= PROXIES_MAX => {
                 return bad(format!("a proxy must wait: {PROXIES_MAX} are enrolled already"));
             }
-            None if said.enrolled == 0 => CommandKind::ProxyEnrolled(ProxyEnrolled { proxy }),
-            Some(enrolled) if said.enrolled == enrolled && said.leaves => {
+            None if enrollment.enrolled == 0 => CommandKind::ProxyEnrolled(ProxyEnrolled { proxy }),
+            Some(enrolled) if enrollment.enrolled == enrolled && enrollment.leaves => {
                 CommandKind::ProxyForgotten(ProxyForgotten { proxy, enrolled })
             }
-            Some(enrolled) if [0, enrolled].contains(&said.enrolled) => {
-                let sign =
-                    self.master().and_then(|master| master.sign_of_lost_history(&register, cx));
-                let Some(why) = sign else {
+            Some(enrolled) if [0, enrolled].contains(&enrollment.enrolled) => {
+                let Some(why) = self.sign_of_lost_history(&register, cx) else {
                     self.take_registration(from, register, enrolled, cx);
                     return Ok(());
                 };
-                slog::warn!(cx.log, "forgetting a proxy of another history, if this node is still master. Were the \
+                slog::warn!(cx.log, "forgetting a proxy of another history, if this node is still self. Were the \
                     disks put back to an earlier state?"; "id" => format!("{proxy:016x}"), "why" => why);
                 CommandKind::ProxyForgotten(ProxyForgotten { proxy, enrolled })
             }
@@ -221,15 +238,14 @@ impl Role {
         enrolled: u64,
         cx: &mut Context,
     ) {
-        let Role::Master(master) = self else { return };
         let (holder, boot, incarnation) =
             (holder(from, &register), BootId(register.boot), incarnation(&register));
-        if master.registered.get(&holder).is_some_and(|known| known.incarnation > incarnation) {
+        if self.registered.get(&holder).is_some_and(|known| known.incarnation > incarnation) {
             return;
         }
         let pools: Vec<_> = register.pools.into_iter().map(wire::pool).collect();
         let shelf = cx.file.shelf();
-        let mut revoked = master.oids.register(holder, boot, &pools, &|oid| shelf.contains(oid));
+        let mut revoked = self.oids.register(holder, boot, &pools, &|oid| shelf.contains(oid));
         let knows_restore =
             cx.control.last_restore().is_some() && !mutants::broken(Mutant::RevivedOidOverwritten);
         if matches!(holder, SessionHost::Proxy(_)) || knows_restore {
@@ -249,13 +265,11 @@ impl Role {
             register.still_cached.and_then(|cached| requests::still_cached(&cached).ok());
         let registered =
             OidHolderRegistration { boot, node: from, incarnation, told, still_cached, revived };
-        // Reservations of an earlier process or incarnation have ended.
-        master
-            .turns
-            .retain(|turn| turn.asker.holder() != holder || registered.has_sent(&turn.asker));
-        master.registered.insert(holder, registered);
+        // Turns of an earlier process or incarnation have ended.
+        self.turns.retain(|turn| turn.asker.holder() != holder || registered.has_sent(&turn.asker));
+        self.registered.insert(holder, registered);
         let revoked = revoked.into_iter().map(|(session, oids)| wire::put_pool(session, oids));
-        let (epoch, revoked) = (master.epoch.0, revoked.collect());
+        let (epoch, revoked) = (self.epoch.0, revoked.collect());
         cx.send(
             from,
             Kind::RegisterReply(pb::RegisterReply { epoch, boot: boot.0, revoked, enrolled }),
@@ -264,7 +278,7 @@ impl Role {
     }
 
     pub(super) fn on_told(&mut self, asker: RequestKey, told: Generation, cx: &mut Context) {
-        let known = self.master().and_then(|master| master.registered.get_mut(&asker.holder()));
+        let known = self.registered.get_mut(&asker.holder());
         if let Some(known) = known {
             known.told = known.told.max(told);
         }
@@ -278,8 +292,10 @@ impl Role {
         cached: RemovedOidsStillCached,
         cx: &mut Context,
     ) {
-        let known = self.master().and_then(|master| master.registered.get_mut(&asker.holder()));
-        if let Some(known) = known.filter(|_| cached.generation == cx.file.generation()) {
+        let known = self.registered.get_mut(&asker.holder());
+        if let Some(known) = known
+            && cached.generation == cx.file.generation()
+        {
             known.still_cached = Some(cached);
         }
         self.update_usable_holes(cx);
@@ -295,19 +311,18 @@ impl Role {
         let proxies = cx.control.proxies().filter(|_| !mutants::broken(Mutant::ProxyNotAwaited));
         let everybody: Vec<SessionHost> =
             nodes.chain(proxies.map(|(id, _)| SessionHost::Proxy(id))).collect();
-        let Role::Master(master) = self else { return };
         let never_waits = mutants::broken(Mutant::HolesBeforeTold);
         let was_told = |known: &OidHolderRegistration| {
             known.told >= generation || known.cached(generation).is_some() || never_waits
         };
-        let known = everybody.iter().all(|id| master.registered.contains_key(id));
-        let told = everybody.iter().all(|id| master.registered.get(id).is_some_and(was_told));
+        let known = everybody.iter().all(|id| self.registered.contains_key(id));
+        let told = everybody.iter().all(|id| self.registered.get(id).is_some_and(was_told));
         let too_early = mutants::broken(Mutant::HolesTooEarly);
-        master.oids.set_usable(known || too_early, told || too_early);
-        let cached = master.registered.values().filter_map(|known| known.cached(generation));
+        self.oids.set_usable(known || too_early, told || too_early);
+        let cached = self.registered.values().filter_map(|known| known.cached(generation));
         let cached = cached.filter(|_| !never_waits).cloned().reduce(|all, oids| all | oids);
-        master.oids.set_cached(cached);
-        if known && !master.oids_wanted.is_empty() {
+        self.oids.set_cached(cached);
+        if known && !self.oids_wanted.is_empty() {
             self.grant_wanted(cx);
         }
     }
@@ -344,6 +359,13 @@ fn holder(from: NodeId, register: &pb::Register) -> SessionHost {
 
 fn incarnation(register: &pb::Register) -> u64 {
     register.proxy.map_or(0, |proxy| proxy.incarnation)
+}
+
+/// The sender may have learned of this node's election before this node has.
+fn keep_for_coming_epoch(from: NodeId, register: pb::Register, cx: &mut Context) {
+    if register.epoch >= cx.voter.promised().0 {
+        keep(from, register, cx);
+    }
 }
 
 /// Keeps a registration for later. If there is no space, it is dropped, and the proxy repeats it.

@@ -16,10 +16,10 @@ use crate::durus::{
 };
 use crate::milestones::{self, Milestone};
 use crate::mutants::{self, Mutant};
-use crate::node::handlers::role::Role;
 use crate::node::handlers::role::acknowledged::acknowledged_for;
 use crate::node::handlers::role::full_disks::WithoutSpace;
 use crate::node::handlers::role::large_commits::is_large;
+use crate::node::handlers::role::master::Master;
 use crate::node::handlers::role::master::next_time_us;
 use crate::node::state::{Context, HandlerResult, consensus, peers};
 use crate::plausible::{SESSION_MAX, within};
@@ -113,7 +113,7 @@ fn has_generation(asker: &RequestKey, generation: Generation, cx: &mut Context) 
     checked.is_ok()
 }
 
-impl Role {
+impl Master {
     /// A node asks for the outcome of a commit, giving only its id. The commit may or may not have arrived.
     fn on_commit_again(
         &mut self,
@@ -125,15 +125,13 @@ impl Role {
         if self.answer_refused(&asker, cx) {
             return;
         }
-        let told = acknowledged_for(&asker, cx);
+        let acknowledged = acknowledged_for(&asker, cx);
         match cx.file.checker().find(commit_id) {
-            Some(seq) if seq <= told || mutants::broken(Mutant::AgainIsTold) => {
+            Some(seq) if seq <= acknowledged || mutants::broken(Mutant::AgainIsTold) => {
                 send_answer(asker, MasterAnswer::Committed(seq), cx);
             }
             Some(seq) => {
-                if let Some(master) = self.master() {
-                    master.in_flight.insert(seq, asker);
-                }
+                self.in_flight.insert(seq, asker);
             }
             None if self.is_held(&asker) => self.answer_held(asker, cx),
             // The commit did not arrive, or was in conflict. The master decides when it has the whole commit again.
@@ -151,12 +149,11 @@ impl Role {
         let seq = cx.file.tip().seq.next();
         let time_us = next_time_us(cx);
         self.note_waiting(cx);
-        let Some(master) = self.master() else { return };
-        master.in_flight.insert(seq, asker);
-        master.oids.used(request.records.iter().map(|(oid, _)| *oid));
+        self.in_flight.insert(seq, asker);
+        self.oids.used(request.records.iter().map(|(oid, _)| *oid));
         let meta = TxMeta {
             kind: shelf::TransactionKind::Commit,
-            epoch: master.epoch,
+            epoch: self.epoch,
             seq,
             time_us,
             commit_id: request.commit_id,
@@ -171,11 +168,10 @@ impl Role {
         let key = asker.session(session);
         let shelf = cx.file.shelf();
         let exists = |oid| shelf.contains(oid) || cx.file.is_revived(oid);
-        let Role::Master(master) = self else { return };
-        let answer = match master.oids.allocate(key, asker.id, count, &exists) {
+        let answer = match self.oids.allocate(key, asker.id, count, &exists) {
             OidAllocationOutcome::Granted(oids) => MasterAnswer::Oids(oids),
             OidAllocationOutcome::NeedBlock => {
-                master.oids_wanted.push_back(wanted);
+                self.oids_wanted.push_back(wanted);
                 return;
             }
             OidAllocationOutcome::Gone => return,
@@ -187,22 +183,21 @@ impl Role {
     /// How many oids earlier masters have reserved but not allocated, and whether more of them will be usable soon.
     /// That is the case if all nodes are alive and about to register their sessions.
     fn earlier_oids(&self, limit: Oid, cx: &Context) -> (u64, bool) {
-        let Role::Master(master) = self else { return (0, false) };
-        let now = master.oids.earlier_left(false);
-        if master.oids.are_holes_usable() {
+        let now = self.oids.earlier_left(false);
+        if self.oids.are_holes_usable() {
             return (now, false);
         }
         let me = cx.setup.id;
         let others = || cx.control.data_members().map(|member| member.id).filter(|id| *id != me);
         let all_heard = others().all(|id| peers::is_heard(id, cx));
         let takes_part = |id| cx.peers.health().beat(id).is_some_and(|beat| beat.takes_part);
-        let will_register = !master.oids.is_everybody_known() && others().all(takes_part);
+        let will_register = !self.oids.is_everybody_known() && others().all(takes_part);
         let wait_ms = if will_register { REGISTER_MS_MAX } else { REGISTER_MS };
-        let needs_none = master.oid_left() == 0 && master.oids_wanted.is_empty();
-        let left = match master.opened_at {
+        let needs_none = self.oid_left() == 0 && self.oids_wanted.is_empty();
+        let left = match self.opened_at {
             None if all_heard => limit.0.saturating_sub(cx.file.shelf().next_free().0),
             Some(at) if all_heard && (cx.now.since_ms(at) < wait_ms || needs_none) => {
-                master.oids.earlier_left(true)
+                self.oids.earlier_left(true)
             }
             _ => now,
         };
@@ -213,38 +208,33 @@ impl Role {
     pub fn on_oid_block(&mut self, epoch: Epoch, before: Oid, cx: &mut Context) {
         let from = before.max(cx.file.shelf().next_free());
         let below = cx.control.oid_limit();
-        let Some(master) = self.master() else { return };
-        if master.epoch == epoch && from < below {
+        if self.epoch == epoch && from < below {
             self.use_block(from, below, cx);
         }
     }
 
     /// Lets this master allocate the oids in `from..below`.
     pub fn use_block(&mut self, from: Oid, below: Oid, cx: &mut Context) {
-        let Some(master) = self.master() else { return };
-        master.block_asked.reset();
-        if !master.open {
-            master.oid_blocks.push((from, below));
+        self.block_asked.reset();
+        if !self.open {
+            self.oid_blocks.push((from, below));
             return;
         }
-        master.oids.add_block(from, below);
+        self.oids.add_block(from, below);
         self.grant_wanted(cx);
     }
 
     /// More oids are available: answers the requests that wait for them.
     pub(super) fn grant_wanted(&mut self, cx: &mut Context) {
-        let Some(master) = self.master() else { return };
-        let mut wanted = std::mem::take(&mut master.oids_wanted);
+        let mut wanted = std::mem::take(&mut self.oids_wanted);
         // If oids were given to a session of an exited process, no session would return them, and the root's oid could
         // be among them.
-        wanted.retain(|request| master.has_registered(&request.asker));
+        wanted.retain(|request| self.has_registered(&request.asker));
         for wanted in wanted {
             self.grant_oids(wanted, cx);
         }
     }
-}
 
-impl Role {
     // ---- commits ----
 
     /// Checks a commit and appends it, unless it must wait. If it was refused before, the answer is repeated.
@@ -266,7 +256,7 @@ impl Role {
 
     /// Repeats the answer if the commit was refused before, and returns whether it was.
     fn answer_refused(&mut self, asker: &RequestKey, cx: &mut Context) -> bool {
-        let answer = self.master().and_then(|master| master.refused.get(asker).cloned());
+        let answer = self.refused.get(asker).cloned();
         let answer = answer.filter(|_| !mutants::broken(Mutant::ConflictForgotten));
         answer.map(|answer| send_answer(*asker, answer, cx)).is_some()
     }
@@ -282,9 +272,7 @@ impl Role {
         cx: &mut Context,
     ) -> HandlerResult {
         let session = asker.session(commit.session);
-        if let Some(master) = self.master() {
-            master.oids.claim(session, &commit.claimed);
-        }
+        self.oids.claim(session, &commit.claimed);
         let ahead = match commit.ahead {
             Some((epoch, seq)) => known_ahead(epoch, seq, cx)?,
             None => None,
@@ -319,9 +307,7 @@ impl Role {
                 return Ok(());
             }
             CommitVerdict::InFlight(seq) => {
-                if let Some(master) = self.master() {
-                    master.in_flight.insert(seq, asker);
-                }
+                self.in_flight.insert(seq, asker);
                 return Ok(());
             }
             CommitVerdict::AlreadyCommitted(seq) => MasterAnswer::Committed(seq),
@@ -342,10 +328,10 @@ impl Role {
             answer,
             MasterAnswer::Conflict { .. } | MasterAnswer::NoSpace | MasterAnswer::Refused(_)
         );
-        if is_refusal && let Some(master) = self.master() {
-            master.refused.insert(asker, answer.clone());
-            while master.refused.len() > REFUSED_MAX {
-                master.refused.pop_first();
+        if is_refusal {
+            self.refused.insert(asker, answer.clone());
+            while self.refused.len() > REFUSED_MAX {
+                self.refused.pop_first();
             }
         }
         send_answer(asker, answer, cx);
@@ -359,18 +345,17 @@ impl Role {
         cx: &mut Context,
     ) -> HandlerResult<CommitVerdict> {
         let acknowledged = acknowledged_for(asker, cx);
-        let Role::Master(master) = &*self else { return Err("not master".into()) };
         // A master serves before Raft has recorded its `Opened`. While `opened_seq` is 0, its epoch start is used.
         let restored =
             cx.control.last_restore().map_or(Seq(0), |restore| match restore.opened_seq {
-                0 => master.start.unwrap_or_default(),
+                0 => self.start.unwrap_or_default(),
                 seq => Seq(seq),
             });
         if mutants::broken(Mutant::RefusedBeforeLookup) && !self.has_space_for(commit, cx) {
             return Ok(CommitVerdict::Accept);
         }
-        let verdict = cx.file.check_commit(request, acknowledged, restored, &master.oids)?;
-        let registered = master.registered.get(&asker.holder());
+        let verdict = cx.file.check_commit(request, acknowledged, restored, &self.oids)?;
+        let registered = self.registered.get(&asker.holder());
         if verdict == CommitVerdict::Accept
             && registered.is_some_and(|known| known.is_mistaken(commit))
         {
@@ -379,25 +364,22 @@ impl Role {
         }
         Ok(verdict)
     }
-}
 
-impl Role {
     // ---- requests ----
 
-    /// A node passes on a request of one of its clients. Ignored unless this node is the open master of that epoch.
+    /// A node passes on a request of one of its clients. Ignored unless this master is open, and of that epoch.
     pub fn on_client_request(
         &mut self,
         from: NodeId,
         request: RequestEnvelope,
         cx: &mut Context,
     ) -> HandlerResult {
-        let Role::Master(master) = &*self else { return Ok(()) };
         let RequestEnvelope { epoch, boot, incarnation, id, ask } = request;
-        if !master.open || epoch != master.epoch {
+        if !self.open || epoch != self.epoch {
             return Ok(());
         }
         let asker = RequestKey { node: from, boot, incarnation, id };
-        if !master.has_registered(&asker) {
+        if !self.has_registered(&asker) {
             send_answer(asker, MasterAnswer::RegisterFirst, cx);
             return Ok(());
         }
@@ -450,10 +432,9 @@ impl Role {
     /// Handles requests that concern only the session and nothing in the file.
     fn on_session_request(&mut self, asker: RequestKey, ask: RequestToMaster, cx: &mut Context) {
         let now = cx.now;
-        let Some(master) = self.master() else { return };
         match ask {
             RequestToMaster::FirstRoot { session } => {
-                master.first_root.ask(asker, asker.session(session), now);
+                self.first_root.ask(asker, asker.session(session), now);
             }
             RequestToMaster::Turn(request) => self.on_turn_request(asker, request, cx),
             RequestToMaster::Release { session } => {
@@ -462,9 +443,9 @@ impl Role {
             }
             RequestToMaster::FreeSession { session } => {
                 let session = asker.session(session);
-                master.oids.free(session);
-                master.first_root.end(session);
-                master.turns.end(session, asker.id);
+                self.oids.free(session);
+                self.first_root.end(session);
+                self.turns.end(session, asker.id);
                 send_answer(asker, MasterAnswer::Done, cx);
             }
             _ => unreachable!("only requests that concern a session come here"),
@@ -474,9 +455,7 @@ impl Role {
     /// Proposes a pack for a client, which may ask repeatedly. The proposal is repeated only if the state has changed
     /// or the first one must have been lost.
     fn propose_pack(&mut self, from: NodeId, cx: &mut Context) {
-        let (now, packing) = (cx.now, cx.control.pack().is_some());
-        let Some(master) = self.master() else { return };
-        if packing || !master.pack_asked.take(ASK_AGAIN_MS, now) {
+        if cx.control.pack().is_some() || !self.pack_asked.take(ASK_AGAIN_MS, cx.now) {
             return;
         }
         let generation = cx.file.generation().next().0;
@@ -491,19 +470,18 @@ impl Role {
         let limit = cx.control.oid_limit();
         let from = limit.max(cx.file.shelf().next_free());
         let (earlier, soon) = self.earlier_oids(limit, cx);
-        let Some(master) = self.master() else { return };
-        let asked = !master.block_asked.is_due(ASK_AGAIN_MS, now);
-        let enough = master.oid_left() + earlier >= OID_BLOCK_LOW;
-        let is_new = master.opened_at.is_none_or(|at| now.since_ms(at) < OID_BLOCK_AFTER_MS);
-        if asked || enough && soon || (enough || is_new) && master.oids_wanted.is_empty() {
+        let asked = !self.block_asked.is_due(ASK_AGAIN_MS, now);
+        let enough = self.oid_left() + earlier >= OID_BLOCK_LOW;
+        let is_new = self.opened_at.is_none_or(|at| now.since_ms(at) < OID_BLOCK_AFTER_MS);
+        if asked || enough && soon || (enough || is_new) && self.oids_wanted.is_empty() {
             return;
         }
-        master.block_asked = RetryTimer::since(now);
+        self.block_asked = RetryTimer::since(now);
         let below = from.0.saturating_add(OID_BLOCK);
         if mutants::broken(Mutant::OidsBeforeRaft) {
             return self.use_block(from, Oid(below), cx);
         }
-        let block = OidBlock { epoch: master.epoch.0, below, from: limit.0 };
+        let block = OidBlock { epoch: self.epoch.0, below, from: limit.0 };
         consensus::propose(CommandKind::OidBlock(block), cx);
     }
 }

@@ -136,6 +136,14 @@ fn take_one(
     Ok(ReceivedTransactionKind::New(bytes, seq))
 }
 
+/// Whether this node may take any append at present.
+fn takes_appends(cx: &Context) -> bool {
+    (cx.voter.quarantined().is_none() || mutants::broken(Mutant::SuspectTakes))
+        && (!cx.file.cutting() || mutants::broken(Mutant::AppendWhileCutting))
+        && (!cx.voter.is_unproved() || mutants::broken(Mutant::UnprovedTakes))
+        && !voter::is_accused(cx)
+}
+
 fn is_in_file(tip: &Tip, cx: &Context) -> HandlerResult<bool> {
     Ok(cx.file.shelf().find(tip)?)
 }
@@ -169,58 +177,60 @@ impl Role {
             }
         }
         // The answer tells the former master the present epoch. It acknowledges nothing.
-        self.refuse_append(from, &append, cx);
+        refuse_append(from, &append, cx);
         Ok(())
     }
 
-    /// Whether the append comes from the master that this node follows. The first append of an epoch determines that
-    /// master.
-    fn follows(
+    /// This node as a slave, if the append comes from its master. The first append of an epoch determines that master.
+    fn slave_of_sender(
         &mut self,
         from: NodeId,
         append: &ParsedAppend,
         cx: &mut Context,
-    ) -> HandlerResult<bool> {
+    ) -> HandlerResult<Option<&mut Slave>> {
         match &*self {
             // Raft has elected this node in this epoch. So no other node can be its master.
             Role::Master(master) if master.epoch == append.epoch => {
-                bad(format!("EpochUnique: two masters in {}", append.epoch))
+                return bad(format!("EpochUnique: two masters in {}", append.epoch));
             }
-            Role::Master(_) => Ok(false),
-            Role::Slave(slave) if slave.epoch == append.epoch => {
-                Ok(slave.master == from && slave.boot == append.boot)
-            }
-            _ => {
-                self.follow(append.epoch, from, append.boot, cx);
-                Ok(true)
-            }
+            Role::Master(_) => {}
+            Role::Slave(slave) if slave.epoch == append.epoch => {}
+            _ => self.follow(append.epoch, from, append.boot, cx),
         }
+        Ok(self.slave().filter(|slave| slave.master == from && slave.boot == append.boot))
     }
 
     /// Makes this node a slave of the process `boot` of `master`.
     pub fn follow(&mut self, epoch: Epoch, master: NodeId, boot: BootId, cx: &mut Context) {
-        let (matched, proved, announced) = (false, Seq(0), Tip::default());
-        let bad_after = None;
-        let slave = Slave { epoch, master, boot, matched, proved, announced, number: 0, bad_after };
-        *self = Role::Slave(slave);
+        *self = Role::Slave(Slave {
+            epoch,
+            master,
+            boot,
+            matched: false,
+            proved: Seq(0),
+            announced: Tip::default(),
+            number: 0,
+            bad_after: None,
+        });
         cx.heartbeat_soon();
     }
+}
 
+impl Slave {
     /// Counts appends with wrong data. If the same transaction is wrong twice, this node reports it to the master,
     /// whose disk may return other bytes than were written.
     fn note_bad(&mut self, from: NodeId, is_bad: bool, append: &ParsedAppend, cx: &mut Context) {
         let tip = cx.file.tip();
         let boot = append.boot;
-        let Role::Slave(slave) = self else { return };
         if !is_bad {
-            slave.bad_after = None;
+            self.bad_after = None;
             return;
         }
-        let times = slave.bad_after.filter(|(at, _)| *at == tip).map_or(0, |(_, times)| times) + 1;
-        slave.bad_after = Some((tip, times));
+        let times = self.bad_after.filter(|(at, _)| *at == tip).map_or(0, |(_, times)| times) + 1;
+        self.bad_after = Some((tip, times));
         if times >= BAD_TIMES {
-            let shown = cx.file.coarse_points();
-            let mut reply = self.append_reply(boot, false, shown, cx);
+            let points = cx.file.coarse_points();
+            let mut reply = append_reply(boot, false, points, cx);
             (reply.number, reply.bad_after) = (append.number, Some(Box::new(wire::put_tip(&tip))));
             cx.send(from, Kind::AppendReply(reply));
         }
@@ -240,11 +250,10 @@ impl Role {
     ) {
         let tip = cx.file.tip().seq;
         let by_chain = commit.seq <= tip && cx.file.shelf().find(&commit).unwrap_or(false);
-        let Role::Slave(slave) = self else { return };
-        let was_prefix = slave.is_prefix(before);
-        slave.matched |= !forks || mutants::broken(Mutant::ForkMatches);
-        slave.proved = slave.proved.max(proved);
-        if slave.is_prefix(tip) != was_prefix {
+        let was_prefix = self.is_prefix(before);
+        self.matched |= !forks || mutants::broken(Mutant::ForkMatches);
+        self.proved = self.proved.max(proved);
+        if self.is_prefix(tip) != was_prefix {
             cx.heartbeat_soon();
         }
         // If the chain of the announced position is not in this file, only its seq is used: it says how much of the
@@ -256,8 +265,8 @@ impl Role {
         {
             return consensus::report_implausible(from, &number.to_string(), cx);
         }
-        if commit.seq >= slave.announced.seq {
-            slave.announced = commit;
+        if commit.seq >= self.announced.seq {
+            self.announced = commit;
         }
         let proved = if mutants::broken(Mutant::CommitBeyondProved) { tip } else { proved };
         let known = if by_chain { commit.seq } else { proved.min(commit.seq) };
@@ -266,24 +275,22 @@ impl Role {
 
     /// Reports this node's durable position to the master, after checking the promise again.
     pub fn acknowledge(&mut self, cx: &mut Context) {
-        let Role::Slave(slave) = &*self else { return };
         let durable = cx.voter.promise_durable() == cx.voter.promised()
             || mutants::broken(Mutant::AckBeforePromise);
-        let promised = (slave.epoch == cx.voter.promised() && durable)
+        let promised = (self.epoch == cx.voter.promised() && durable)
             || mutants::broken(Mutant::PromiseNotRechecked)
             || mutants::broken(Mutant::AppendBelowPromise);
-        if !promised || !slave.matched || voter::is_accused(cx) {
+        if !promised || !self.matched || voter::is_accused(cx) {
             return; // the master asks again soon
         }
-        let (master, boot) = (slave.master, slave.boot);
         // Finds out whether this node has regained everything that it may have acknowledged before it lost data. The
         // committed position that an open master announces covers everything that was committed before its epoch. What
         // this file has received since the loss came from masters of the same or later epochs, and each of them had
         // everything that this node had acknowledged. So a file that is long enough has all of that, even if its end
         // must still be cut off (model: damaged tail).
         let all_back =
-            slave.announced.epoch == slave.epoch && cx.file.durable().seq >= slave.announced.seq;
-        let (epoch, generation, durable) = (slave.epoch, cx.file.generation(), cx.file.durable());
+            self.announced.epoch == self.epoch && cx.file.durable().seq >= self.announced.seq;
+        let (epoch, generation, durable) = (self.epoch, cx.file.generation(), cx.file.durable());
         let known = !voter::is_remembered_beyond(epoch, durable.seq, cx);
         let has = |tip: &Tip| tip.seq <= durable.seq && cx.file.shelf().find(tip).unwrap_or(false);
         let is_good =
@@ -293,58 +300,50 @@ impl Role {
         if cx.voter.note_awaits_epoch(awaits_epoch.then_some(epoch)) {
             cx.heartbeat_soon();
         }
-        let reply =
-            pb::AppendReply { epoch: epoch.0, ..self.append_reply(boot, true, Vec::new(), cx) };
-        cx.send(master, Kind::AppendReply(reply));
+        let reply = pb::AppendReply {
+            epoch: epoch.0,
+            number: self.number,
+            ..append_reply(self.boot, true, Vec::new(), cx)
+        };
+        cx.send(self.master, Kind::AppendReply(reply));
         if recovered {
             let names = vec![RECOVERING.to_string()];
             cx.disk(DiskTaskPurpose::Recovered, DiskTask::Remove { names });
         }
     }
 
-    fn refuse_append(&mut self, to: NodeId, append: &ParsedAppend, cx: &mut Context) {
-        let shown = cx.file.coarse_points();
-        let mut reply = self.append_reply(append.boot, false, shown, cx);
-        reply.number = append.number;
-        cx.send(to, Kind::AppendReply(reply));
-    }
-
     /// Notifies the epoch's master, unasked, that this node can take appends now.
     pub fn hello_master(&mut self, cx: &mut Context) {
-        let Role::Slave(slave) = &*self else { return };
-        let (master, boot) = (slave.master, slave.boot);
-        let shown = cx.file.coarse_points();
-        let mut reply = self.append_reply(boot, false, shown, cx);
+        let points = cx.file.coarse_points();
+        let mut reply = append_reply(self.boot, false, points, cx);
         reply.hello = true;
-        cx.send(master, Kind::AppendReply(reply));
+        cx.send(self.master, Kind::AppendReply(reply));
     }
+}
 
-    fn append_reply(
-        &self,
-        boot: BootId,
-        matched: bool,
-        points: Vec<Tip>,
-        cx: &Context,
-    ) -> pb::AppendReply {
-        let number = match self {
-            Role::Slave(slave) if matched => slave.number,
-            _ => 0,
-        };
-        pb::AppendReply {
-            number,
-            incoming: cx.file.incoming_told().filter(|_| matched).map(Box::new),
-            epoch: cx.voter.promised().0,
-            boot: boot.0,
-            generation: cx.file.generation().0,
-            base_hash: wire::put_chain(cx.file.base_hash()),
-            durable: Some(wire::put_tip(&cx.file.durable())),
-            matched,
-            hello: false,
-            recovering: cx.voter.recovering().is_some(),
-            written: matched.then(|| wire::put_tip(&cx.file.tip())),
-            points: wire::put_tips(&points),
-            bad_after: None,
-        }
+fn refuse_append(to: NodeId, append: &ParsedAppend, cx: &mut Context) {
+    let points = cx.file.coarse_points();
+    let mut reply = append_reply(append.boot, false, points, cx);
+    reply.number = append.number;
+    cx.send(to, Kind::AppendReply(reply));
+}
+
+/// An answer with the positions of this node's file. Its `number` is 0.
+fn append_reply(boot: BootId, matched: bool, points: Vec<Tip>, cx: &Context) -> pb::AppendReply {
+    pb::AppendReply {
+        number: 0,
+        incoming: cx.file.incoming_told().filter(|_| matched).map(Box::new),
+        epoch: cx.voter.promised().0,
+        boot: boot.0,
+        generation: cx.file.generation().0,
+        base_hash: wire::put_chain(cx.file.base_hash()),
+        durable: Some(wire::put_tip(&cx.file.durable())),
+        matched,
+        hello: false,
+        recovering: cx.voter.recovering().is_some(),
+        written: matched.then(|| wire::put_tip(&cx.file.tip())),
+        points: wire::put_tips(&points),
+        bad_after: None,
     }
 }
 
@@ -358,12 +357,12 @@ impl Role {
         // The marker is written at once, since only it shows at the next start whether data is missing from the file.
         local_file::note_synced_at_once(cx);
         cx.heartbeat_soon();
-        self.acknowledge(cx);
+        if let Some(slave) = self.slave() {
+            slave.acknowledge(cx);
+        }
         self.report_to_leader(cx);
     }
-}
 
-impl Role {
     /// A master sends transactions. If its epoch is newer than the promised one, this node promises it first.
     pub fn on_append(
         &mut self,
@@ -375,11 +374,7 @@ impl Role {
         if !voter::is_plausible_epoch(from, "epoch of an append", append.epoch, cx) {
             return Ok(());
         }
-        let quarantined =
-            cx.voter.quarantined().is_some() && !mutants::broken(Mutant::SuspectTakes);
-        let cutting = cx.file.cutting() && !mutants::broken(Mutant::AppendWhileCutting);
-        let unproved = cx.voter.is_unproved() && !mutants::broken(Mutant::UnprovedTakes);
-        if quarantined || cutting || unproved || voter::is_accused(cx) {
+        if !takes_appends(cx) {
             return Ok(());
         }
         if append.epoch < cx.voter.promised() && !mutants::broken(Mutant::AppendBelowPromise) {
@@ -388,11 +383,17 @@ impl Role {
         if append.epoch > cx.voter.promised() {
             self.promise(append.epoch, cx);
         }
-        if !self.follows(from, &append, cx)? {
-            return Ok(());
+        match self.slave_of_sender(from, &append, cx)? {
+            Some(slave) => slave.on_append(from, append, cx),
+            None => Ok(()),
         }
+    }
+}
+
+impl Slave {
+    fn on_append(&mut self, from: NodeId, append: ParsedAppend, cx: &mut Context) -> HandlerResult {
         if (append.generation, append.base_hash) != (cx.file.generation(), cx.file.base_hash()) {
-            self.refuse_append(from, &append, cx);
+            refuse_append(from, &append, cx);
             return Ok(());
         }
         if cx.file.awaits_space() {
@@ -400,7 +401,9 @@ impl Role {
         }
         self.take(from, append, cx)
     }
+}
 
+impl Slave {
     /// Takes only the committed position from an append, while there is no space for transactions. The answer repeats
     /// the number of an earlier append, so the master does not resume its stream.
     fn take_position(
@@ -438,12 +441,10 @@ impl Role {
             || append.prev == tip
             || (append.prev.seq < tip.seq && is_readable_in_file(&append.prev, cx)?);
         if !fits {
-            self.refuse_append(from, &append, cx);
+            refuse_append(from, &append, cx);
             return Ok(());
         }
-        if let Role::Slave(slave) = self {
-            slave.number = append.number;
-        }
+        self.number = append.number;
         if let Some(piece) = &append.piece {
             return self.take_piece(from, &append, piece, cx);
         }
@@ -464,7 +465,7 @@ impl Role {
                 Ok(ReceivedTransactionKind::Known(seq)) => proved = seq,
                 Ok(ReceivedTransactionKind::NoSpace) => break,
                 Ok(ReceivedTransactionKind::Fork) => {
-                    self.refuse_append(from, &append, cx);
+                    refuse_append(from, &append, cx);
                     forks = true;
                     break;
                 }
@@ -509,7 +510,7 @@ impl Role {
                 .take(&key, piece.offset, &piece.data)
                 .map_err(BadMessage::from);
         } else if !is_in_file(&key.end, cx)? {
-            self.refuse_append(from, append, cx);
+            refuse_append(from, append, cx);
             self.matched(from, append.commit, append.prev.seq, true, tip.seq, cx);
             learn_announced(from, append.acknowledged, cx);
             cx.emit(Event::Committed);

@@ -5,40 +5,37 @@ use packmaster_proto::control::Beat;
 
 use crate::delays::SLAVE_STALLED_MS;
 use crate::failover::speed::Steps;
-use crate::node::handlers::role::Role;
+use crate::node::handlers::role::master::Master;
 use crate::node::state::{Context, speed};
 use crate::types::NodeId;
 
-impl Role {
+impl Master {
     /// Lets a master with new voters commit, once Raft has recorded its `Opened`.
     pub(super) fn open_if_settled(&mut self, cx: &mut Context) {
-        let Some(master) = self.master().filter(|master| master.has_new_voters) else { return };
-        if cx.control.is_open() && cx.control.epoch() == master.epoch {
-            master.has_new_voters = false;
+        if self.has_new_voters && cx.control.is_open() && cx.control.epoch() == self.epoch {
+            self.has_new_voters = false;
             self.advance_commit(cx);
         }
     }
 
     /// Notes since when each slave has made no progress. Only clusters with a witness act on that.
     pub(super) fn note_lagging(&mut self, cx: &Context) {
-        let Some(master) = self.master() else { return };
         if !cx.control.may_shrink() {
-            return master.lagging.clear();
+            return self.lagging.clear();
         }
-        for (id, follower) in &master.followers {
+        for (id, follower) in &self.followers {
             let moved = follower.moved_bytes();
             if follower.acked().seq >= cx.file.durable().seq {
-                master.lagging.remove(id);
-            } else if master.lagging.get(id).is_none_or(|(before, _)| *before != moved) {
-                master.lagging.insert(*id, (moved, cx.now));
+                self.lagging.remove(id);
+            } else if self.lagging.get(id).is_none_or(|(before, _)| *before != moved) {
+                self.lagging.insert(*id, (moved, cx.now));
             }
         }
     }
 
     /// Fills in the master's fields of a heartbeat that are about its voters.
     pub(super) fn put_voters(&self, beat: &mut Beat, cx: &Context) {
-        let Role::Master(master) = self else { return };
-        let ready = master.quorum.committed().filter(|_| master.has_new_voters);
+        let ready = self.quorum.committed().filter(|_| self.has_new_voters);
         beat.ready_seq = ready.map_or(0, |seq| seq.0);
         let (me, health) = (cx.setup.id, cx.peers.health());
         // After a pause of this master, its slaves briefly seem absent. Dropping one would cancel a pack.
@@ -46,11 +43,11 @@ impl Role {
         let silence_ms = patient_ms.unwrap_or(cx.setup.timing.silence_ms);
         let stalled_ms = patient_ms.unwrap_or(SLAVE_STALLED_MS) + speed::ms_for(Steps::COMMIT, cx);
         let is_absent = |id: &NodeId| {
-            let lagging = master.lagging.get(id);
+            let lagging = self.lagging.get(id);
             lagging.is_some_and(|(_, since)| cx.now.since_ms(*since) >= stalled_ms)
                 || !health.is_mutual(me, *id, silence_ms, cx.now)
                 || cx.peers.is_stalled(*id)
-                || master.is_held_back_by(*id, cx)
+                || self.is_held_back_by(*id, cx)
                 || health.beat(*id).is_some_and(|beat| beat.quarantined.is_some())
         };
         let slaves = cx.control.data_members().map(|member| member.id).filter(|id| *id != me);

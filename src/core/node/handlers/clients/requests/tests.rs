@@ -195,11 +195,11 @@ fn a_request_for_oids_ends_with_its_session() {
     asks(&mut node, 2, &mut second);
     node.clients.on_client(Input::ClientClosed { conn: CLIENT }, &mut node.cx);
     asks(&mut node, 3, &mut second);
-    second.role.use_block(Oid(0), Oid(100), &mut second.cx);
+    second.role.master().unwrap().use_block(Oid(0), Oid(100), &mut second.cx);
     assert_eq!(second.role.master().unwrap().oids().owner(Oid::ROOT), None, "it has heard of it");
     let mut third = open_master(5, at(400));
     says(&mut third, at(400), 2, nothing_is_held(5));
-    third.role.use_block(Oid(0), Oid(100), &mut third.cx);
+    third.role.master().unwrap().use_block(Oid(0), Oid(100), &mut third.cx);
     asks(&mut node, 401, &mut third);
     assert_eq!(third.role.master().unwrap().oids().owner(Oid::ROOT), None);
     let wanted = node.clients.requests.iter();
@@ -258,7 +258,7 @@ fn with_unsent_commit() -> (Core, Core) {
     let mut node = serving();
     let mut master = open_master(4, at(0));
     says(&mut master, at(1), 2, nothing_is_held(4));
-    master.role.use_block(Oid(0), Oid(100), &mut master.cx);
+    master.role.master().unwrap().use_block(Oid(0), Oid(100), &mut master.cx);
     client_says(&mut node, CLIENT, b"N");
     assert_eq!(sent(&asks(&mut node, 2, &mut master)), [0; 8]);
     client_says(&mut node, CLIENT, b"C");

@@ -238,7 +238,7 @@ fn a_pack_contains_everything_that_was_committed_when_it_was_requested() {
     };
     core.generations.pack.from = core.cx.file.committed();
     let marks = |core: &mut Core| {
-        core.generations.poll_mark(&pack, core.role.master_of(), &mut core.cx);
+        core.generations.poll_mark(&pack, core.role.mastership(), &mut core.cx);
         asked_for(core)
             .iter()
             .filter(|it| matches!(it, Action::Job { work: Job::Mark(_), .. }))

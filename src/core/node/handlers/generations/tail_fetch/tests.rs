@@ -41,7 +41,7 @@ fn is_elected(core: &mut Core, epoch: u64, reason: Reason, floor: Tip) -> Vec<Ac
     };
     decide(core, Command::Elect(elect));
     core.adopt_phase(None);
-    core.role.poll_master(core.generations.tail_fetch.is_some(), &mut core.cx);
+    core.role.master().unwrap().poll(core.generations.tail_fetch.is_some(), &mut core.cx);
     asked_for(core)
 }
 

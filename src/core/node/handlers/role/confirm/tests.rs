@@ -15,7 +15,7 @@ fn master_with_proxy() -> Core {
     let mut core = open_master(EPOCH, Now { mono_us: 1, wall_us: 1 });
     let proxy = Some(pb::Enrollment { incarnation: INCARNATION, ..Default::default() });
     let register = pb::Register { epoch: EPOCH, boot: PROXY, proxy, ..Default::default() };
-    core.role.take_registration(NodeId(2), register, 1, &mut core.cx);
+    core.role.master().unwrap().take_registration(NodeId(2), register, 1, &mut core.cx);
     core
 }
 

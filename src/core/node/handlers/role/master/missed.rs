@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use crate::node::handlers::role::Role;
+use crate::node::handlers::role::master::Master;
 use crate::node::state::{Action, Context};
 use crate::types::{ConnId, NodeId};
 
@@ -52,14 +52,15 @@ impl CatchUpPrefetcher {
     }
 }
 
-impl Role {
-    pub fn has_asked(read: ConnId) -> bool {
-        read.0 >= FIRST_READ
-    }
+/// Whether a read of the disk was made for a slave.
+pub fn is_read_for_slave(read: ConnId) -> bool {
+    read.0 >= FIRST_READ
+}
 
+impl Master {
     pub fn on_prefetched(&mut self, read: ConnId) {
         let slave = NodeId(read.0 - FIRST_READ);
-        if let Some(read) = self.master().and_then(|master| master.missed.0.get_mut(&slave)) {
+        if let Some(read) = self.missed.0.get_mut(&slave) {
             read.is_done = true;
         }
     }

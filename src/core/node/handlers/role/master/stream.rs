@@ -5,7 +5,7 @@ use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication as pb;
 
 use crate::mutants::Mutant;
-use crate::node::handlers::role::Role;
+use crate::node::handlers::role::master::Master;
 use crate::node::state::{Context, local_file};
 use crate::replication::follower::{AppendPayload, NextAppend};
 use crate::replication::wire;
@@ -16,10 +16,9 @@ use crate::{mutants, shelf};
 /// Bytes of transactions that are sent to one slave in one step. Its acknowledgements cause the next steps.
 const STEP_BYTES: u64 = 4 << 20;
 
-impl Role {
+impl Master {
     pub(super) fn stream(&mut self, cx: &mut Context) {
-        let Role::Master(master) = &*self else { return };
-        let slaves: Vec<NodeId> = master.followers.keys().copied().collect();
+        let slaves: Vec<NodeId> = self.followers.keys().copied().collect();
         for id in slaves {
             let mut begun = 0;
             while begun < STEP_BYTES
@@ -34,18 +33,21 @@ impl Role {
     }
 
     fn plan_append(&mut self, id: NodeId, cx: &mut Context) -> Option<NextAppend> {
-        let (tip, committed, now) = (cx.file.tip(), cx.file.committed(), cx.now);
-        let Role::Master(master) = self else { return None };
         let shelf = cx.file.shelf();
         // A slave sends its clients' commits again when it has applied the epoch start.
-        let awaited = cx.peers.awaited().get(&id).copied().max(master.start).unwrap_or_default();
-        master.followers.get_mut(&id)?.plan(tip, committed, awaited, |seq| shelf.end_of(seq), now)
+        let awaited = cx.peers.awaited().get(&id).copied().max(self.start).unwrap_or_default();
+        self.followers.get_mut(&id)?.plan(
+            cx.file.tip(),
+            cx.file.committed(),
+            awaited,
+            |seq| shelf.end_of(seq),
+            cx.now,
+        )
     }
 
     /// Whether the slave must learn of a new committed position. This is sent even if transactions cannot be.
     fn must_announce_to(&self, id: NodeId, cx: &Context) -> bool {
-        let Role::Master(master) = self else { return false };
-        master.followers.get(&id).is_some_and(|follower| {
+        self.followers.get(&id).is_some_and(|follower| {
             follower.is_streaming() && follower.has_update(cx.file.committed())
         })
     }
@@ -64,7 +66,7 @@ impl Role {
             AppendPayload::Piece { offset, bytes } => (prev.offset + offset, bytes),
         };
         let range = from..from.saturating_add(bytes);
-        self.master().is_some_and(|master| master.missed.is_ready(id, range, cx))
+        self.missed.is_ready(id, range, cx)
     }
 
     /// Sends the planned append to a slave. Returns how many bytes of transactions were sent.
@@ -115,8 +117,7 @@ impl Role {
             cx.file.committed()
         };
         let commit = cx.file.shelf().tip_at(commit).ok().flatten().unwrap_or_default();
-        let Role::Master(master) = self else { return 0 };
-        let Some(follower) = master.followers.get_mut(&id) else { return 0 };
+        let Some(follower) = self.followers.get_mut(&id) else { return 0 };
         let bytes = match &piece {
             Some((end, piece)) => {
                 let bytes = piece.data.len() as u64;
@@ -129,7 +130,7 @@ impl Role {
             }
         };
         let append = pb::Append {
-            epoch: master.epoch.0,
+            epoch: self.epoch.0,
             boot: cx.setup.boot.0,
             generation: cx.file.generation().0,
             base_hash: wire::put_chain(cx.file.base_hash()),

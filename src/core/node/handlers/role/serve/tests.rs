@@ -116,7 +116,7 @@ fn requests_for_oids_of_an_ended_process_are_dropped() {
     says(&mut core, at(2), 2, asks(21, 1, oids(8)));
     says(&mut core, at(3), 2, registers(22));
     let mut out = says(&mut core, at(4), 2, asks(22, 1, oids(3)));
-    core.role.use_block(Oid(0), Oid(100), &mut core.cx);
+    core.role.master().unwrap().use_block(Oid(0), Oid(100), &mut core.cx);
     out.append(&mut asked_for(&mut core));
     assert_eq!(answered(&out), [(22, 1)]);
     let owner = core.role.master().unwrap().oids.owner(Oid::ROOT).unwrap();
@@ -166,7 +166,7 @@ fn an_answer_goes_to_the_process_that_asked() {
     let mut core = open_master(0, at(0));
     says(&mut core, at(1), 2, registers(21));
     says(&mut core, at(2), 2, asks(21, 1, Ask::Sync(pb::Sync::default())));
-    core.role.poll_confirm(&mut core.cx);
+    core.role.master().unwrap().poll_confirm(&mut core.cx);
     says(&mut core, at(3), 2, registers(22));
     let confirm = pb::ConfirmReply { epoch: 0, boot: 11, round: 1 };
     let out = says(&mut core, at(4), 3, Message::ConfirmReply(confirm));
@@ -180,10 +180,10 @@ fn commits_held_for_a_hand_over_continue_after_a_timeout() {
     says(&mut core, at(1), 2, registers(21));
     let oids = Ask::NewOids(pb::NewOids { session: 3, count: 1 });
     says(&mut core, at(2), 2, asks(21, 1, oids));
-    core.role.use_block(Oid(0), Oid(100), &mut core.cx);
+    core.role.master().unwrap().use_block(Oid(0), Oid(100), &mut core.cx);
     let tip = core.cx.file.tip().seq;
     core.cx.now = at(10);
-    core.role.hold_commits(NodeId(2), &mut core.cx);
+    core.role.master().unwrap().hold_commits(NodeId(2), &mut core.cx);
     let record = crate::shelf::testing::record(0, b"root", &[]);
     let commit = Ask::Commit(pb::Commit {
         commit_id: vec![7; 16].into(),
@@ -195,8 +195,8 @@ fn commits_held_for_a_hand_over_continue_after_a_timeout() {
     says(&mut core, at(11), 2, asks(21, 2, commit));
     let mut seq_at = |ms| {
         core.cx.now = at(ms);
-        core.role.poll_held(&mut core.cx);
-        (core.cx.file.tip().seq, core.role.handover_due_us())
+        core.role.master().unwrap().poll_held(&mut core.cx);
+        (core.cx.file.tip().seq, core.role.master().unwrap().handover_due_us())
     };
     let due = at(310).mono_us;
     assert_eq!(seq_at(309), (tip, Some(due)));
@@ -206,7 +206,7 @@ fn commits_held_for_a_hand_over_continue_after_a_timeout() {
 /// Delivers a message of node `from`, and checks delayed commits after it.
 fn hears(core: &mut Core, now: Now, from: u64, message: Message) -> Vec<Action> {
     let mut out = says(core, now, from, message);
-    core.role.poll_held(&mut core.cx);
+    core.role.master().unwrap().poll_held(&mut core.cx);
     out.append(&mut asked_for(core));
     out
 }
@@ -217,7 +217,7 @@ fn two_sessions() -> Core {
     hears(&mut core, at(1), 2, registers(21));
     let oids = Ask::NewOids(pb::NewOids { session: 3, count: 2 });
     hears(&mut core, at(1), 2, asks(21, 1, oids));
-    core.role.use_block(Oid(0), Oid(100), &mut core.cx);
+    core.role.master().unwrap().use_block(Oid(0), Oid(100), &mut core.cx);
     let base = core.cx.file.tip().seq;
     hears(&mut core, at(1), 2, stores(2, 3, &[0, 1], base));
     core.cx.file.set_committed(base.next());
@@ -311,10 +311,13 @@ fn an_unused_turn_expires() {
     hears(&mut core, at(2), 2, turn(3, 3, None));
     hears(&mut core, at(3), 2, stores(4, 4, &[1], base));
     hears(&mut core, at(4), 2, turn(5, 5, None));
-    assert_eq!((core.cx.file.tip().seq, core.role.turn_due_us()), (base, Some(at(32).mono_us)));
+    assert_eq!(
+        (core.cx.file.tip().seq, core.role.master().unwrap().turn_due_us()),
+        (base, Some(at(32).mono_us))
+    );
     let mut tick = |ms| {
         core.cx.now = at(ms);
-        core.role.poll_held(&mut core.cx);
+        core.role.master().unwrap().poll_held(&mut core.cx);
         (answers(asked_for(&mut core)), core.cx.file.tip().seq)
     };
     assert_eq!(tick(31), (vec![], base));
@@ -336,7 +339,7 @@ fn a_turn_lasts_as_long_as_requested_up_to_a_limit() {
         assert_eq!(core.role.master().unwrap().held.len(), 1);
         let mut tip_at = |ms| {
             core.cx.now = at(ms);
-            core.role.poll_held(&mut core.cx);
+            core.role.master().unwrap().poll_held(&mut core.cx);
             core.cx.file.tip().seq
         };
         assert_eq!([tip_at(1 + lasts_ms), tip_at(2 + lasts_ms)], [base, base.next()]);
@@ -379,11 +382,11 @@ fn a_commit_with_a_turn_that_was_delayed_for_another_reason_goes_first() {
     let base = core.cx.file.tip().seq;
     hears(&mut core, at(2), 2, long_turn(3, 3, Some(1), 5000));
     hears(&mut core, at(3), 2, stores(4, 4, &[1], base));
-    core.role.hold_commits(NodeId(2), &mut core.cx);
+    core.role.master().unwrap().hold_commits(NodeId(2), &mut core.cx);
     hears(&mut core, at(4), 2, stores(5, 3, &[1], base));
     assert_eq!(core.cx.file.tip().seq, base);
-    core.role.end_hold();
-    core.role.poll_held(&mut core.cx);
+    core.role.master().unwrap().end_hold();
+    core.role.master().unwrap().poll_held(&mut core.cx);
     let [(4, Answer::Conflict(_))] = answers(asked_for(&mut core))[..] else { panic!() };
     assert_eq!(core.cx.file.tip().seq, base.next());
 }
@@ -591,7 +594,7 @@ fn a_large_commit_is_built_in_steps_and_others_wait_for_it() {
     }
     assert!(most.hashed_bytes <= piece + 1000 && most.copied_bytes <= piece + 1000, "{most:?}");
     // The other commit is checked after the large one, which has changed an object that its client may have read.
-    core.role.poll_held(&mut core.cx);
+    core.role.master().unwrap().poll_held(&mut core.cx);
     out.append(&mut asked_for(&mut core));
     let [(6, Answer::Conflict(_))] = answers(out)[..] else { panic!() };
     assert_eq!(core.cx.file.tip().seq, base.seq.next());
@@ -616,7 +619,7 @@ fn no_turn_begins_while_a_large_commit_is_built() {
     assert_eq!(answers(hears(&mut core, at(2), 2, over)), [(7, Answer::Done(true))]);
     let mut out = Vec::new();
     (0..5).for_each(|_| core.step(at(2), Input::Tick, &mut out));
-    core.role.poll_held(&mut core.cx);
+    core.role.master().unwrap().poll_held(&mut core.cx);
     out.append(&mut asked_for(&mut core));
     assert_eq!(core.cx.file.tip().seq, base.next());
     assert_eq!(answers(out), [(6, Answer::ReservedSeq(base.next().0))]);
@@ -631,7 +634,7 @@ fn a_large_commit_of_an_ended_process_is_not_stored() {
     hears(&mut core, at(2), 2, large);
     hears(&mut core, at(2), 2, registers(22));
     (0..5).for_each(|_| core.step(at(2), Input::Tick, &mut Vec::new()));
-    assert_eq!((core.cx.file.tip().seq, core.role.is_preparing()), (base, false));
+    assert_eq!((core.cx.file.tip().seq, core.role.master().unwrap().is_preparing()), (base, false));
 }
 
 /// A delayed registration of an ended process would release the oids that the sessions of the next process hold.

@@ -6,7 +6,8 @@ use packmaster_proto::replication as pb;
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::Role;
 use crate::node::handlers::role::full_disks::take_space;
-use crate::node::handlers::role::slave::is_in_file;
+use crate::node::handlers::role::slave::Slave;
+use crate::node::handlers::role::slave::{append_reply, is_in_file};
 use crate::node::state::{Context, HandlerResult, local_file};
 use crate::replication::{points, wire};
 use crate::types::NodeId;
@@ -14,7 +15,7 @@ use crate::types::NodeId;
 /// A cut of at most this many bytes may use the part of the reserve that is for elections.
 const SMALL_CUT_BYTES: u64 = 64 << 10;
 
-impl Role {
+impl Slave {
     /// The master reports where the two files diverge. This node truncates its file, or sends more positions.
     pub fn on_common_point(
         &mut self,
@@ -22,12 +23,10 @@ impl Role {
         common: pb::CommonPoint,
         cx: &mut Context,
     ) -> HandlerResult {
-        let Role::Slave(slave) = &*self else { return Ok(()) };
-        let same = slave.epoch == cx.voter.promised()
-            && (slave.epoch.0, slave.master, slave.boot.0) == (common.epoch, from, common.boot)
+        let same = self.epoch == cx.voter.promised()
+            && (self.epoch.0, self.master, self.boot.0) == (common.epoch, from, common.boot)
             && common.generation == cx.file.generation().0
             && common.base_hash[..] == cx.file.base_hash().0;
-        let boot = slave.boot;
         if !same || cx.file.cutting() {
             return Ok(());
         }
@@ -43,7 +42,7 @@ impl Role {
         let mismatch = mismatch.seq;
         if mismatch > point.seq.next() {
             let shown = cx.file.tips_at(&points::fine(point.seq, mismatch));
-            let reply = self.append_reply(boot, false, shown, cx);
+            let reply = append_reply(self.boot, false, shown, cx);
             cx.send(from, Kind::AppendReply(reply));
             return Ok(());
         }
