@@ -63,7 +63,7 @@ struct TimeChecker {
     /// The last transaction before the most recent pause that is as long as `ahead_us`.
     before_jump: Option<TransactionTime>,
     /// The transactions before and after the wanted time.
-    around: Option<(TransactionTime, TransactionTime)>,
+    neighbours: Option<(TransactionTime, TransactionTime)>,
     found: Option<UntrustedTimesError>,
     is_done: bool,
 }
@@ -80,13 +80,13 @@ impl TimeChecker {
         if self.ahead_us.is_some_and(|ahead_us| pause_us >= ahead_us) {
             self.before_jump = Some(previous);
         }
-        if self.around.is_none() && this.time_us > self.wanted_us {
-            self.around = Some((previous, this));
+        if self.neighbours.is_none() && this.time_us > self.wanted_us {
+            self.neighbours = Some((previous, this));
             self.found = self.held_before(previous, this.time_us);
         }
         let still_held = self.held_since.filter(|_| pause_us <= 1);
         self.held_since = still_held.or(is_held.then_some(previous.seq));
-        let Some((before, after)) = self.around else { return };
+        let Some((before, after)) = self.neighbours else { return };
         let gap_us = after.time_us - before.time_us;
         let is_near =
             gap_us > TOLERANCE_US && this.time_us - after.time_us < gap_us.min(LOOK_AHEAD_US);
@@ -118,7 +118,7 @@ impl TimeChecker {
                 });
             }
         }
-        match self.around {
+        match self.neighbours {
             Some(_) => self.found,
             None => self.held_before(last, now_us),
         }

@@ -201,7 +201,7 @@ impl World {
                 deferred: Vec::new(),
                 slow: 1,
                 sync_us: 0,
-                doom: None,
+                planned_crash: None,
                 clocks: Clocks {
                     skew_us: rng.below(5_000_000) as i64,
                     drift_ppm: if drifts { rng.below(100_001) as i64 - 50_000 } else { 0 },

@@ -382,7 +382,7 @@ pub(crate) fn understood(status: &serde_json::Value) -> Result<Status, Failure> 
     parse_status(status.to_string().as_bytes()).map_err(not_understood)
 }
 
-fn not_understood(error: serde_json::Error) -> Failure {
+pub(crate) fn not_understood(error: serde_json::Error) -> Failure {
     Failure::Refused(format!("cannot read the answer ({error}): use the ctl of the node's version"))
 }
 

@@ -11,7 +11,7 @@ use packmaster_server::errln;
 
 use super::invite::{order, send};
 use super::{CtlOutput, POLL};
-use crate::client::{Client, Failure, refused, unknown};
+use crate::client::{Client, Failure, not_understood, refused, unknown};
 
 /// Time limit for each step of replacing the CA. A step takes about 15 s while all members run.
 const STEP_MAX: Duration = Duration::from_secs(60);
@@ -56,7 +56,7 @@ fn replace(client: &Client, force: bool) -> Result<Replacement, Failure> {
     let open = open_invitations(client)?;
     let answer =
         send(client, Order { kind: Some(Kind::Replace(Replace {})), force, ..Order::default() })?;
-    let left_behind: Vec<String> = serde_json::from_value(answer).unwrap_or_default();
+    let left_behind: Vec<String> = serde_json::from_value(answer).map_err(not_understood)?;
     for InvitationRow { name, role, .. } in &open {
         errln!(
             "The open invitation for {0} is withdrawn, since its token names the old CA. Afterwards, run: packmaster \
@@ -98,7 +98,7 @@ fn replace(client: &Client, force: bool) -> Result<Replacement, Failure> {
 
 fn open_invitations(client: &Client) -> Result<Vec<InvitationRow>, Failure> {
     let mut all: Vec<InvitationRow> =
-        serde_json::from_value(order(client, Kind::List(List {}))?).unwrap_or_default();
+        serde_json::from_value(order(client, Kind::List(List {}))?).map_err(not_understood)?;
     all.retain(|invitation| invitation.state == "open");
     Ok(all)
 }

@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use packmaster_core::admin::history::{Decision, History};
 use packmaster_core::admin::shell::printable;
 use packmaster_core::admin::{render, rfc3339};
+use packmaster_core::control::AUTOMATIC;
 use packmaster_proto::admin::plan_restore::State;
 use packmaster_server::config::OutputFormat;
 use packmaster_server::errln;
@@ -164,6 +165,6 @@ pub(super) fn summary(decision: &Decision) -> String {
     line.extend(node.as_ref().map(|node| format!(" {node}")));
     line.extend(clients_waited_ms.map(|ms| format!(" after {}", render::milliseconds(ms))));
     line.extend((!why.is_empty()).then(|| format!(": {why}")));
-    line.extend((asked_by != "automatic").then(|| format!("; by {asked_by}")));
+    line.extend((asked_by != AUTOMATIC).then(|| format!("; by {asked_by}")));
     printable(&line)
 }

@@ -7,7 +7,7 @@ use packmaster_core::admin::history::without_pack_id;
 use packmaster_core::admin::model::{PackStatus, Status};
 use packmaster_core::admin::render;
 use packmaster_core::admin::render::{bytes, milliseconds};
-use packmaster_core::control::DecisionKind;
+use packmaster_core::control::{AUTOMATIC, DecisionKind};
 use packmaster_proto::admin;
 use packmaster_proto::admin::PackVerb;
 use packmaster_proto::admin::admin_request::Verb;
@@ -160,7 +160,7 @@ impl PackProgressWatcher {
         let newest_first = history.decisions.into_iter().rev();
         let cancel =
             newest_first.filter(|told| told.number > since).find(|told| told.is_pack_cancel())?;
-        let (ended, start) = if cancel.asked_by == "automatic" {
+        let (ended, start) = if cancel.asked_by == AUTOMATIC {
             ("has failed", "Fix the cause, and start")
         } else {
             ("was cancelled", "Start")

@@ -95,9 +95,10 @@ fn reflowed(text: &str) -> String {
             out += "\n";
             out += wrap::example(heading.map_or(line, |(_, command)| command), WIDTH).trim_end();
         } else {
-            let goes_on = out.ends_with(|c| !".:\n".contains(c)) && line.starts_with(|c| c != ' ');
+            let continues_sentence =
+                out.ends_with(|c| !".:\n".contains(c)) && line.starts_with(|c| c != ' ');
             let is_example = out.lines().last().is_some_and(|last| last.starts_with(' '));
-            out += if goes_on && !is_example { " " } else { "\n" };
+            out += if continues_sentence && !is_example { " " } else { "\n" };
             out += line;
         }
     }

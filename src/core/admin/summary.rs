@@ -279,7 +279,7 @@ fn has_two_voters(status: &Status) -> bool {
 }
 
 /// Explains why no master was elected yet. The first election needs all members.
-fn not_begun(status: &Status) -> String {
+fn why_no_first_election(status: &Status) -> String {
     let missing = status.nodes.iter().filter(|node| !node.answering);
     let missing: Vec<&str> = missing.map(|node| node.name.as_str()).collect();
     if missing.is_empty() {
@@ -335,7 +335,7 @@ fn unavailable(view: &ClusterView, status: &Status) -> String {
                 fence.epoch
             )
         }
-        (None, None) => not_begun(status),
+        (None, None) => why_no_first_election(status),
         (None, Some(elect)) => of_master(view, NodeId(elect.master)),
     };
     let blocked = view

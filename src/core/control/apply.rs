@@ -28,8 +28,8 @@ pub const COMMAND_FORMAT: u32 = 2;
 pub const EPOCH_MAX: u64 = 1 << 62;
 /// The limit for all counters other than the epoch, for the same reason as `EPOCH_MAX`.
 pub(super) const NUMBER_MAX: u64 = 1 << 62;
-/// `asked_by` of decisions that no person asked for.
-pub(super) const AUTOMATIC: &str = "automatic";
+/// `asked_by` of decisions that no person asked for. For a pack, the cause follows it.
+pub const AUTOMATIC: &str = "automatic";
 
 /// What a committed command has done to the state. The same on every node.
 #[derive(Clone, PartialEq, Eq, Debug)]

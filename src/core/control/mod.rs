@@ -66,7 +66,7 @@ mod restores;
 pub(crate) mod settings;
 mod state;
 
-pub use apply::command;
+pub use apply::{AUTOMATIC, command};
 pub(crate) use apply::{ApplyOutcome, COMMAND_FORMAT, EPOCH_MAX};
 pub use codec::StateError;
 pub use decision_kind::DecisionKind;

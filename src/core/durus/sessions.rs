@@ -528,7 +528,7 @@ impl Sessions {
     }
 
     /// The newest transaction that was shown to sessions.
-    pub fn newest_shown(&self) -> Seq {
+    pub fn newest_visible_seq(&self) -> Seq {
         self.log.last()
     }
 

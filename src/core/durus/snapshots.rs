@@ -39,7 +39,7 @@ impl Sessions {
 
     /// The oldest state that a session may still read.
     pub fn oldest_readable(&self, now: Now) -> Seq {
-        let oldest_load = self.reads_before().unwrap_or(self.newest_shown());
+        let oldest_load = self.reads_before().unwrap_or(self.newest_visible_seq());
         if self.snapshot_ms_max.is_none() {
             return oldest_load;
         }

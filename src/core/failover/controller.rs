@@ -23,7 +23,7 @@ pub use super::promote::may_promote;
 use super::stalls::{self, StallFailoverState};
 pub use super::timing::Timing;
 pub use super::view::ControllerView;
-use crate::control::{ElectionPhase, LOW_SPACE_LEVEL};
+use crate::control::{AUTOMATIC, ElectionPhase, LOW_SPACE_LEVEL};
 use crate::delays::{FENCE_AGAIN_MS, PROPOSE_AGAIN_MS, RetryTimer};
 use crate::mutants::{self, Mutant};
 use crate::plausible::EPOCH_AHEAD_MAX;
@@ -166,7 +166,7 @@ impl Controller {
         let known = |id| view.beat(id).map(|beat| beat.command_level);
         let fence = FenceCommand {
             reason: Reason::Bootstrap.into(),
-            asked_by: "automatic".into(),
+            asked_by: AUTOMATIC.into(),
             why: "first election".into(),
             packs_on_low_space: view.timing.pack_gain_bytes_min.is_some()
                 && view.state.member_below(LOW_SPACE_LEVEL, known).is_none(),
@@ -286,7 +286,7 @@ impl Controller {
             ElectionOutcome::Elect(elect) => self.propose(view, Kind::Elect(elect), out),
             // The file's epochs were not known when this epoch was fenced.
             ElectionOutcome::BelowItsFile(why) => {
-                self.fence_now(view, Reason::Bootstrap, None, "automatic", &why, out);
+                self.fence_now(view, Reason::Bootstrap, None, AUTOMATIC, &why, out);
             }
         }
     }
@@ -327,7 +327,7 @@ impl Controller {
             _ => return,
         };
         let why = format!("{} {why}", name(view, master));
-        self.fence_now(view, Reason::NotOpened, None, "automatic", &why, out);
+        self.fence_now(view, Reason::NotOpened, None, AUTOMATIC, &why, out);
     }
 
     // ---- open: watch the master, do what was asked ----
@@ -345,12 +345,12 @@ impl Controller {
             let why = format!("{} runs as a new process ({:016x})", name(view, master), beat.boot);
             let target = (view.state.paused() || is_master_paused).then_some(master);
             self.outage = Some(view.now);
-            self.fence_now(view, Reason::MasterRestarted, target, "automatic", &why, out);
+            self.fence_now(view, Reason::MasterRestarted, target, AUTOMATIC, &why, out);
             return;
         }
         if beat.is_some_and(|beat| beat.leaving) && view.state.voters().len() > 1 {
             let why = format!("{} is shutting down", name(view, master));
-            self.fence_now(view, Reason::HandOver, None, "automatic", &why, out);
+            self.fence_now(view, Reason::HandOver, None, AUTOMATIC, &why, out);
             return;
         }
         if !view.state.paused()
@@ -421,7 +421,7 @@ impl Controller {
             return false;
         }
         self.outage = Some(since);
-        self.fence_now(view, Reason::NotOpened, Some(master), "automatic", &why, out);
+        self.fence_now(view, Reason::NotOpened, Some(master), AUTOMATIC, &why, out);
         true
     }
 
@@ -492,7 +492,7 @@ impl Controller {
             return self.replace_stalled(view, master, out) || self.relieve(view, master, out);
         };
         self.outage = view.health.peer(master).map(|peer| peer.heard).or(Some(view.now));
-        self.fence_now(view, reason, None, "automatic", &why, out);
+        self.fence_now(view, reason, None, AUTOMATIC, &why, out);
         true
     }
 
@@ -521,7 +521,7 @@ impl Controller {
         };
         let Some(target) = target else { return false };
         self.outage = Some(view.now);
-        self.fence_now(view, Reason::MasterFailing, Some(target), "automatic", &why, out);
+        self.fence_now(view, Reason::MasterFailing, Some(target), AUTOMATIC, &why, out);
         true
     }
 

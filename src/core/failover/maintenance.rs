@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::controller::{Controller, ControllerAction, ControllerView, name};
 use super::hold_down::ElectionRateLimiter;
 use super::progress::lacks_little;
-use crate::control::{NO_SUCCESSOR, Refusal};
+use crate::control::{AUTOMATIC, NO_SUCCESSOR, Refusal};
 use crate::delays::{DRAIN_AGAIN_MS, IDLE_MS, PROPOSE_AGAIN_MS, RetryTimer, SCHEDULE_MISSED_MS};
 use crate::types::{NodeId, Now};
 
@@ -119,7 +119,7 @@ fn expired_pause(view: &ControllerView<'_>) -> Option<Kind> {
     let maintenance = view.state.maintenance();
     let is_over = |until: u64| until != 0 && view.now.wall_us >= until;
     let resume = || Pause {
-        asked_by: "automatic".into(),
+        asked_by: AUTOMATIC.into(),
         after: view.state.pause_changed(),
         ..Pause::default()
     };
@@ -146,7 +146,7 @@ fn needless_schedule(view: &ControllerView<'_>) -> Option<Kind> {
     } else {
         return None;
     };
-    let (asked_by, after) = ("automatic".into(), view.state.pause_changed());
+    let (asked_by, after) = (AUTOMATIC.into(), view.state.pause_changed());
     Some(Kind::PromoteSchedule(PromoteSchedule { reason, asked_by, after, ..Default::default() }))
 }
 

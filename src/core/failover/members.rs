@@ -9,7 +9,7 @@ use packmaster_proto::control::{FenceCommand, MemberRole, MemberStep, Reason};
 use super::controller::{Controller, ControllerAction, ControllerView, name};
 use super::progress::lacks_little;
 use super::stalls;
-use crate::control::{Member, Role};
+use crate::control::{AUTOMATIC, Member, Role};
 use crate::delays::VOTER_AGAIN_MS;
 use crate::policy::eligible;
 use crate::policy::quorums::{have_stored, reports_needed};
@@ -179,7 +179,7 @@ impl Controller {
         let fence = FenceCommand {
             reason: Reason::Members.into(),
             target: master.0,
-            asked_by: "automatic".into(),
+            asked_by: AUTOMATIC.into(),
             why,
             voters: voters.iter().map(|id| id.0).collect(),
             ..FenceCommand::default()

@@ -18,7 +18,7 @@ use packmaster_proto::control::{Beat, DamageContent, PackCancel, PackProgress, P
 use serde::{Deserialize, Serialize};
 
 use super::controller::{Controller, ControllerAction, ControllerView, name};
-use crate::control::PackObstacle;
+use crate::control::{AUTOMATIC, PackObstacle};
 use crate::control::{
     ElectionPhase, LastPackEnd, Member, NO_MASTER, Pack, Refusal, Role, Settings, TOO_FEW_IN_SYNC,
 };
@@ -27,9 +27,6 @@ use crate::policy::commit_space;
 use crate::policy::{disk_space, eligible};
 use crate::replication::quorum::majority;
 use crate::types::{NodeId, Now, PackId};
-
-/// `asked_by` of automatic packs begins with this; the cause follows.
-const AUTOMATIC: &str = "automatic";
 
 /// What this leader remembers about packs.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -142,7 +139,7 @@ impl Controller {
     ) -> bool {
         let why = too_many_failed(view, pack)
             .or_else(|| all_differ(view, pack))
-            .or_else(|| nobody_has_the_state(view, pack))
+            .or_else(|| why_restore_is_impossible(view, pack))
             .or_else(|| self.no_transfer_target(view, pack))
             .or_else(|| self.nobody_left(view, pack));
         let Some(why) = why else { return false };
@@ -233,8 +230,8 @@ impl Controller {
                 || (transfer_target.is_some() && *id == master)
         };
         let late: Vec<NodeId> = voters.iter().copied().filter(|id| !done(id)).collect();
-        let goes_on = late.iter().any(|id| self.packs.running.makes_progress(view, *id));
-        let patience_ms = if goes_on { BUILDER_PATIENCE_MS } else { view.straggler_ms() };
+        let makes_progress = late.iter().any(|id| self.packs.running.makes_progress(view, *id));
+        let patience_ms = if makes_progress { BUILDER_PATIENCE_MS } else { view.straggler_ms() };
         if !late.is_empty() && waited_ms < patience_ms {
             return false;
         }
@@ -506,7 +503,7 @@ fn all_differ(view: &ControllerView<'_>, pack: &Pack) -> Option<String> {
 }
 
 /// The reason to cancel a restore that no node can build.
-fn nobody_has_the_state(view: &ControllerView<'_>, pack: &Pack) -> Option<String> {
+fn why_restore_is_impossible(view: &ControllerView<'_>, pack: &Pack) -> Option<String> {
     let lacks = |id: NodeId| {
         let why = PackObstacle::in_phase(&reported_progress(view, pack, id)?.phase)?.why();
         Some(format!("{}: {why}", name(view, id)))

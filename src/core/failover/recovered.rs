@@ -9,7 +9,7 @@
 use packmaster_proto::control::Reason;
 
 use super::controller::{Controller, ControllerAction, ControllerView, name};
-use crate::control::RECOVER_LEVEL;
+use crate::control::{AUTOMATIC, RECOVER_LEVEL};
 use crate::delays::RECOVER_ELECTION_EVERY_MS;
 use crate::types::NodeId;
 
@@ -22,14 +22,18 @@ impl Controller {
         out: &mut Vec<ControllerAction>,
     ) -> bool {
         let epoch = view.state.epoch().0;
-        let is_due = |id: &NodeId| {
-            let beat = view.beat(*id).filter(|_| view.is_alive(*id));
-            let Some(beat) = beat.filter(|beat| beat.awaits_epoch == epoch) else { return false };
-            self.recovered.take(*id, beat.boot, RECOVER_ELECTION_EVERY_MS, view)
-        };
-        let Some(node) = view.state.data_members().map(|member| member.id).find(is_due) else {
-            return false;
-        };
+        let mut due = None;
+        for id in view.state.data_members().map(|member| member.id) {
+            if let Some(beat) = view.beat(id)
+                && view.is_alive(id)
+                && beat.awaits_epoch == epoch
+                && self.recovered.take(id, beat.boot, RECOVER_ELECTION_EVERY_MS, view)
+            {
+                due = Some(id);
+                break;
+            }
+        }
+        let Some(node) = due else { return false };
         // `NotOpened` has the same effect as `Recover`, and every version knows it.
         let known = |id| view.beat(id).map(|beat| beat.command_level);
         let reason = match view.state.member_below(RECOVER_LEVEL, known) {
@@ -42,7 +46,7 @@ impl Controller {
             name(view, node),
             name(view, master)
         );
-        self.fence_now(view, reason, Some(master), "automatic", &why, out);
+        self.fence_now(view, reason, Some(master), AUTOMATIC, &why, out);
         true
     }
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::controller::{Controller, ControllerAction, ControllerView, name};
 use super::flow::StallTimeouts;
-use crate::control::{PendingElection, Settings};
+use crate::control::{AUTOMATIC, PendingElection, Settings};
 use crate::mutants::{self, Mutant};
 use crate::policy::eligible::{EligibilityFacts, eligible};
 use crate::policy::quorums::reports_needed;
@@ -102,7 +102,7 @@ impl Controller {
         );
         self.outage =
             Some(Now { mono_us: since.mono_us.saturating_sub(limits.stalled_ms * 1000), ..since });
-        self.fence_now(view, Reason::MasterSilent, None, "automatic", &why, out);
+        self.fence_now(view, Reason::MasterSilent, None, AUTOMATIC, &why, out);
         true
     }
 }

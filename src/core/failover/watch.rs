@@ -73,7 +73,7 @@ struct WatchedMaster {
 struct OverdueMaster {
     id: NodeId,
     /// If the master is back before this time, an election was needless.
-    soon_us: u64,
+    needless_before_us: u64,
     is_back: bool,
 }
 
@@ -90,7 +90,7 @@ impl MasterSilenceWatch {
             && !mutants::broken(Mutant::ElectionsCostNothing)
         {
             (self.added, self.verdict) = (((2 * self.added_ms(now)).max(ELECTION_MS), now), None);
-        } else if now.mono_us >= verdict.soon_us {
+        } else if now.mono_us >= verdict.needless_before_us {
             self.verdict = None;
         }
     }
@@ -107,7 +107,7 @@ impl MasterSilenceWatch {
     pub fn on_sign(&mut self, id: NodeId, now: Now) {
         self.master(id).into_iter().for_each(|master| master.suspicion = None);
         if let Some(verdict) = self.verdict.as_mut().filter(|verdict| verdict.id == id) {
-            verdict.is_back |= now.mono_us < verdict.soon_us;
+            verdict.is_back |= now.mono_us < verdict.needless_before_us;
         }
     }
 
@@ -144,7 +144,7 @@ impl MasterSilenceWatch {
                 let limit_ms = now.since_ms(signs.last);
                 self.verdict = Some(OverdueMaster {
                     id: master.id,
-                    soon_us: now.mono_us + limit_ms * 1000,
+                    needless_before_us: now.mono_us + limit_ms * 1000,
                     is_back: false,
                 });
                 return Some(WatchAction::Overdue { limit_ms });

@@ -130,10 +130,10 @@ impl BuildBaseJob {
     }
 
     /// Makes the build skip damaged blocks. The damage map must be valid at P.
-    pub(crate) fn around(self, damage_map: Option<Arc<DamageMap>>) -> BuildBaseJob {
+    pub(crate) fn skipping_damage(self, damage_map: Option<Arc<DamageMap>>) -> BuildBaseJob {
         match self.stage {
             BuildStage::Mark(mark) => {
-                BuildBaseJob { stage: BuildStage::Mark(mark.around(damage_map)), ..self }
+                BuildBaseJob { stage: BuildStage::Mark(mark.skipping_damage(damage_map)), ..self }
             }
             _ => self,
         }

@@ -95,7 +95,7 @@ impl MarkJob {
     }
 
     /// Makes the mark skip damaged blocks. The damage map must be valid at P.
-    pub(crate) fn around(self, damage_map: Option<Arc<DamageMap>>) -> MarkJob {
+    pub(crate) fn skipping_damage(self, damage_map: Option<Arc<DamageMap>>) -> MarkJob {
         MarkJob { damage_map, ..self }
     }
 
@@ -117,7 +117,7 @@ impl MarkJob {
             MarkStage::Start => {
                 let history = match self.damage_map.take() {
                     Some(damage_map) => {
-                        IndexBuildingScan::around(disk, &self.file, self.p, damage_map)?
+                        IndexBuildingScan::skipping_damage(disk, &self.file, self.p, damage_map)?
                     }
                     None => IndexBuildingScan::new(disk, &self.file, Some(self.p))?,
                 };

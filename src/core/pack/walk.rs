@@ -53,7 +53,7 @@ impl IndexBuildingScan {
     }
 
     /// Like `new`, for a file with damage before `until`.
-    pub fn around(
+    pub fn skipping_damage(
         disk: &dyn Disk,
         name: &str,
         until: Seq,

@@ -140,7 +140,7 @@ impl Proxy {
             oldest: [forwarded, loads.oldest()],
             is_oldest_stored: forwarded.is_some_and(|id| sessions.is_stored(id)),
             commit_bytes: requests.iter().map(bytes).sum(),
-            seq: sessions.newest_shown(),
+            seq: sessions.newest_visible_seq(),
         };
         self.nodes.check_progress(&pending, self.now);
         self.choose_node();
@@ -334,7 +334,7 @@ impl Proxy {
         }
         if let MasterAnswer::Synced(seq) | MasterAnswer::Committed(seq) | MasterAnswer::Root(seq) =
             reply.answer
-            && seq > sessions.newest_shown()
+            && seq > sessions.newest_visible_seq()
         {
             early.insert(reply.id, (seq, reply));
             return;
@@ -392,7 +392,7 @@ impl Proxy {
         }
         self.with_view(None, |sessions, now, view, actions| sessions.wake(now, view, actions));
         let ProxyRegistration { early, sessions, .. } = &mut self.enrollment;
-        let shown = sessions.newest_shown();
+        let shown = sessions.newest_visible_seq();
         let due: Vec<_> = early.extract_if(.., |_, (seq, _)| *seq <= shown).collect();
         due.into_iter().for_each(|(_, (_, reply))| self.on_reply(reply));
         Ok(())

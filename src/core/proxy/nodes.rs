@@ -12,6 +12,7 @@ use bytes::Bytes;
 use packmaster_proto::proxy::{Member, NodeState, Pong};
 
 use self::watch::FollowedNodeWatchdog;
+use super::status::READY;
 use super::{NO_MAJORITY, NodeStatus};
 use crate::delays::{
     LINK_SILENT_MS, NODE_AVOIDED_MS, NODE_BETTER_MS, NODE_SILENT_MS, NODE_STUCK_MS, NODE_UNFIT_MS,
@@ -103,7 +104,7 @@ enum NodeSuitability {
 impl NodeSuitability {
     fn text(self) -> &'static str {
         match self {
-            NodeSuitability::Fit => "ready",
+            NodeSuitability::Fit => READY,
             NodeSuitability::Drained => "drained",
             NodeSuitability::Avoided(_) => "was slow or failed",
             NodeSuitability::NoMaster => "has no master",

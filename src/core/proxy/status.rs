@@ -8,6 +8,8 @@ use super::{Proxy, ProxyLifecycle};
 /// The `state` of a node whose master hears no majority of the voters.
 #[doc(hidden)]
 pub const NO_MAJORITY: &str = "has no majority";
+/// The `state` of a node that the proxy can follow.
+pub(super) const READY: &str = "ready";
 
 /// What a proxy knows about itself.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -97,6 +99,18 @@ pub struct NodeStatus {
     pub round_trip_us: Option<u64>,
     /// Why there is no link.
     pub error: Option<String>,
+}
+
+impl NodeStatus {
+    /// Whether the proxy can follow this node.
+    pub fn is_ready(&self) -> bool {
+        self.state == READY
+    }
+
+    /// Whether the node has a master, which has no majority of the voters.
+    pub fn lacks_majority(&self) -> bool {
+        self.state == NO_MAJORITY
+    }
 }
 
 impl Proxy {

@@ -165,7 +165,7 @@ pub fn read_copies<'a>(
     if contents.payloads.is_empty() {
         return Err(damage(&contents, "the first record is missing in both copies"));
     }
-    if [a, b].iter().any(|file| good_after(file, &contents, generation)) {
+    if [a, b].iter().any(|file| has_record_after_end(file, &contents, generation)) {
         return Err(damage(&contents, "both copies are damaged here, and valid records follow"));
     }
     Ok(contents)
@@ -177,7 +177,7 @@ fn damage(contents: &MergedLogRecords<'_>, why: &'static str) -> UnreadableRecor
 
 /// Whether a later record follows the end. Where a length is damaged, the next offset is unknown, so all offsets are
 /// tried.
-fn good_after(file: &[u8], contents: &MergedLogRecords<'_>, generation: u64) -> bool {
+fn has_record_after_end(file: &[u8], contents: &MergedLogRecords<'_>, generation: u64) -> bool {
     (contents.end + 1..file.len()).any(|offset| match record_at(file, offset, generation) {
         RecordAtOffset::Good { seq, .. } => seq > contents.last_seq,
         RecordAtOffset::Absent | RecordAtOffset::Incomplete | RecordAtOffset::Bad => false,

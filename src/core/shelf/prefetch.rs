@@ -235,13 +235,13 @@ mod tests {
         assert_eq!(shelf.load_cached(Oid(99)).unwrap(), None, "the map has no slot for it");
         let read = prefetch(&shelf, &[7, 3, 2, 7, 99]);
         shelf.keep_reads(true);
-        shelf.give(read);
+        shelf.add_prefetched(read);
         let load = |oid: u64| shelf.load_cached(Oid(oid)).unwrap();
         assert_eq!([load(2), load(3)], [Some(record(2, b"two", &[0])), None]);
         assert_eq!(load(7), Some(record(7, &[7; 5000], &[2])));
         expect_not_cached(&shelf, 8);
         let read = prefetch(&shelf, &[2]);
-        shelf.give(read);
+        shelf.add_prefetched(read);
         shelf.keep_reads(true);
         expect_not_cached(&shelf, 2);
         assert!(!shelf.has_doubts());
@@ -255,10 +255,10 @@ mod tests {
         shelf.cut_to(Seq(0)).unwrap();
         commit(&mut shelf, &[(7, &[7; 5000], &[2]), (8, b"other", &[])]);
         disk.evict(true);
-        shelf.give(read);
+        shelf.add_prefetched(read);
         expect_not_cached(&shelf, 8);
         let read = prefetch(&shelf, &[8]);
-        shelf.give(read);
+        shelf.add_prefetched(read);
         assert_eq!(shelf.load_cached(Oid(8)).unwrap(), Some(record(8, b"other", &[])));
     }
 
@@ -271,7 +271,7 @@ mod tests {
         disk.open("f").unwrap().write_at(first + 8, &[9; 8]).unwrap();
         disk.evict(true);
         let read = prefetch(&shelf, &[2, 8]);
-        shelf.give(read);
+        shelf.add_prefetched(read);
         assert!(!shelf.has_doubts());
         assert!(matches!(shelf.load_cached(Oid(2)), Err(ShelfError::Corrupt { .. })));
         assert!(shelf.has_doubts());

@@ -55,7 +55,7 @@ impl StepReadCache {
     }
 
     /// Provides prefetched data for this step.
-    pub fn give(&self, prefetched: UncachedReadResult) {
+    pub fn add_prefetched(&self, prefetched: UncachedReadResult) {
         if let Some(kept) = &mut *self.lock() {
             kept.prefetched = Some(prefetched);
         }

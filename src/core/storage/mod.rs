@@ -121,10 +121,18 @@ pub enum DiskError {
     },
 }
 
+/// The verb of a [`DiskError::Io`] from the sync of a file. A failed sync is never retried, and is recognized by this
+/// constant or the next two. The error is a released type, so it cannot get a field for that.
+pub const SYNC_FILE: &str = "sync";
+/// The same for the sync of a directory.
+pub const SYNC_DIRECTORY: &str = "sync directory";
+/// The same for an operation that was left out because an earlier one has failed.
+const SYNC_NOT_TRIED: &str = "sync or write after a failure";
+
 impl DiskError {
     /// Whether a sync has failed. After that, it is not known what is on the medium.
     pub fn is_failed_sync(&self) -> bool {
-        matches!(self, DiskError::Io { verb, .. } if verb.starts_with("sync"))
+        matches!(self, DiskError::Io { verb: SYNC_FILE | SYNC_DIRECTORY | SYNC_NOT_TRIED, .. })
     }
 
     /// Whether this user lacks a permission, so that the error says nothing about the file's content.

@@ -288,7 +288,7 @@ fn sync_written(
 
 fn not_tried(why: &str) -> DiskError {
     DiskError::Io {
-        verb: "sync or write after a failure",
+        verb: super::SYNC_NOT_TRIED,
         name: "data file".into(),
         source: std::io::Error::other(why.to_string()),
     }

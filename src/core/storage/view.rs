@@ -48,7 +48,7 @@ impl<V: ReadableFile> DiskFile for ReadOnlyFileAdapter<V> {
         Err(self.refused("truncate"))
     }
     fn sync(&self) -> Result<(), DiskError> {
-        Err(self.refused("sync"))
+        Err(self.refused(super::SYNC_FILE))
     }
 }
 

@@ -34,7 +34,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, 
 use std::time::Duration;
 
 use packmaster_core::datadir::orphans;
-use packmaster_core::storage::{Disk, DiskError, DiskFile};
+use packmaster_core::storage::{Disk, DiskError, DiskFile, SYNC_DIRECTORY, SYNC_FILE};
 use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
 use rustix::io::{Errno, ReadWriteFlags};
 
@@ -363,7 +363,7 @@ impl Disk for PosixDisk {
         let mut syncing = self.shared.syncing();
         if let Some(why) = &*syncing {
             let why = io::Error::other(format!("an earlier sync of a directory failed: {why}"));
-            return Err(failed("sync directory", &self.root)(why));
+            return Err(failed(SYNC_DIRECTORY, &self.root)(why));
         }
         let changed = std::mem::take(&mut self.shared.table().changed);
         for dir in changed.iter().chain([&self.root]) {
@@ -378,7 +378,7 @@ impl Disk for PosixDisk {
                 } else {
                     self.shared.table().changed.extend(changed.iter().cloned())
                 }
-                return Err(failed("sync directory", dir)(error));
+                return Err(failed(SYNC_DIRECTORY, dir)(error));
             }
         }
         Ok(())
@@ -643,13 +643,13 @@ impl DiskFile for PosixFile {
     }
 
     fn sync(&self) -> Result<(), DiskError> {
-        self.not_failed("sync")?;
+        self.not_failed(SYNC_FILE)?;
         let began = std::time::Instant::now();
         let synced = self.inner.file().sync_data();
         SYNC_OBSERVER.get().inspect(|observe| observe(&self.name, began.elapsed()));
         synced.map_err(|error| {
             self.inner.failed.store(true, Ordering::Release);
-            failed("sync", &self.path)(error)
+            failed(SYNC_FILE, &self.path)(error)
         })
     }
 }

@@ -12,7 +12,7 @@ use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 
-use packmaster_core::storage::{DiskError, DiskFile};
+use packmaster_core::storage::{DiskError, DiskFile, SYNC_FILE};
 
 use crate::system::disk_error;
 
@@ -182,7 +182,7 @@ impl DiskFile for BackgroundWrittenFile {
 
     fn sync(&self) -> Result<(), DiskError> {
         let mut writer = self.writer();
-        writer.ask("sync", WriteThreadCommand::Sync)?;
+        writer.ask(SYNC_FILE, WriteThreadCommand::Sync)?;
         writer.pending = false;
         Ok(())
     }

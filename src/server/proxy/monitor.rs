@@ -174,7 +174,7 @@ async fn metrics(
 ) -> Result<impl IntoResponse, StatusCode> {
     let (ProxyStatusReport { status, certificate_days_left, syncs, .. }, mut out) =
         (monitor.report().await?, Exposition::default());
-    let usable = status.nodes.iter().filter(|node| node.state == "ready").count();
+    let usable = status.nodes.iter().filter(|node| node.is_ready()).count();
     crate::metrics! { out;
         "proxy_ready", "1 if the proxy can serve clients." => status.ready;
         "proxy_nodes_ready", "Nodes that the proxy could follow." => usable;

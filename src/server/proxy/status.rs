@@ -9,7 +9,7 @@ use packmaster_core::admin::proxies::clients;
 use packmaster_core::admin::render::bytes;
 use packmaster_core::admin::shell::{printable, quoted};
 use packmaster_core::admin::wrap;
-use packmaster_core::proxy::{CacheStatus, NO_MAJORITY, NodeStatus};
+use packmaster_core::proxy::{CacheStatus, NodeStatus};
 
 use super::monitor::{ProxyStatusReport, RELOAD};
 use super::search::{ANSWER_BYTES_MAX, find, report_of};
@@ -116,7 +116,7 @@ fn text(report: &ProxyStatusReport) -> String {
     let ProxyStatusReport { pid, version, listeners, certificate_days_left, status, syncs } =
         report;
     let followed = status.nodes.iter().find(|node| node.followed);
-    let spare = status.nodes.iter().filter(|node| !node.followed && node.state == "ready").count();
+    let spare = status.nodes.iter().filter(|node| !node.followed && node.is_ready()).count();
     let clients = clients(status.clients);
     let mut lines = vec![match followed.and_then(|node| node.name.as_ref()) {
         _ if status.draining => {
@@ -129,10 +129,10 @@ fn text(report: &ProxyStatusReport) -> String {
         Some(node) if status.ready => {
             format!("Ready: {clients} through {node}. Other nodes that could take over: {spare}.")
         }
-        Some(_) if followed.is_some_and(|node| node.state == NO_MAJORITY) => {
+        Some(_) if followed.is_some_and(|node| node.lacks_majority()) => {
             "Not ready: the master has no majority of the voters, so clients wait.".to_owned()
         }
-        Some(_) if followed.is_some_and(|node| node.state == "ready") && status.clients > 0 => {
+        Some(_) if followed.is_some_and(|node| node.is_ready()) && status.clients > 0 => {
             "Not ready: a node answers, but the requests of clients do not get through. If the cluster is healthy, \
              check the MTU of the network between this host and the nodes."
                 .to_owned()

@@ -30,7 +30,7 @@ impl World {
         if self.script.is_some() {
             return self.light_scripted_fuse(node);
         }
-        if let Some((changes, ..)) = self.hosts[node].doom {
+        if let Some((changes, ..)) = self.hosts[node].planned_crash {
             self.hosts[node].medium.lock().set_fuse(Some(changes));
         }
     }
@@ -44,7 +44,7 @@ impl World {
         self.hosts[node].medium.lock().set_fuse(None);
         if broken {
             let (_, power, down_us) =
-                self.hosts[node].doom.take().expect("a fuse was set for a crash");
+                self.hosts[node].planned_crash.take().expect("a fuse was set for a crash");
             self.count("crash in a disk operation");
             self.dies(node, power, down_us);
         }

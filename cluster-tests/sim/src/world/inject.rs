@@ -70,7 +70,7 @@ impl World {
         match *fault {
             Fault::Crash { power, down_us, .. } => self.dies(node, power, down_us),
             Fault::CrashInDisk { changes, power, down_us, .. } => {
-                self.hosts[node].doom = Some((changes, power, down_us));
+                self.hosts[node].planned_crash = Some((changes, power, down_us));
             }
             Fault::Stall { us, .. } => {
                 if !self.hosts[node].stalled {

@@ -58,7 +58,7 @@ impl World {
         for node in 0..self.hosts.len() {
             self.hosts[node].slow = 1;
             self.hosts[node].sync_us = 0;
-            self.hosts[node].doom = None;
+            self.hosts[node].planned_crash = None;
             self.hosts[node].forge = 0;
             self.hosts[node].medium.lock().disarm();
             self.resume(node);

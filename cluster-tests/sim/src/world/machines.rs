@@ -132,7 +132,7 @@ impl World {
     }
 
     /// Whether a message was lost with the connection that carried it.
-    pub(super) fn was_on_its_way(&self, bytes: impl FnOnce() -> u64) -> bool {
+    pub(super) fn is_lost_with_connection(&self, bytes: impl FnOnce() -> u64) -> bool {
         self.narrow.is_some() || self.options.physics.is_some() && bytes() > SHORT_BYTES
     }
 

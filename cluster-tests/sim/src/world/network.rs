@@ -258,7 +258,7 @@ impl World {
         }
         // Messages that a lost connection had not carried yet are lost with it.
         if self.link(from, to).era != era
-            && (fragile || self.was_on_its_way(|| message.encoded_len() as u64))
+            && (fragile || self.is_lost_with_connection(|| message.encoded_len() as u64))
         {
             return;
         }

@@ -275,7 +275,7 @@ impl World {
         }
         let host = &mut self.hosts[node];
         host.remembers.clear();
-        host.doom = None;
+        host.planned_crash = None;
         host.stalled = false;
         host.stopping = false;
         host.deferred.clear();

@@ -89,8 +89,10 @@ impl Archiver {
         let place = place.strip_prefix("archive:").unwrap_or(place);
         let mut writer = Writer::new(archive::open(place, true, keys)?);
         writer.verifies_all = verify_all;
-        let handover =
-            ArchiverHandle { waiting: ArchiveQueue::beside(replica)?, archived: Arc::default() };
+        let handover = ArchiverHandle {
+            waiting: ArchiveQueue::of_earlier_run(replica)?,
+            archived: Arc::default(),
+        };
         Ok(Archiver {
             place: place.to_owned(),
             writer,

@@ -37,7 +37,7 @@ pub(super) fn run(
         Ok(copied) => copied,
         Err(failure) => {
             if let Some(archiver) = archiver.filter(|_| failure.is_of_source()) {
-                save_the_rest(&mut replica, archiver);
+                archive_last_commits(&mut replica, archiver);
             }
             return Err(failure);
         }
@@ -171,7 +171,7 @@ fn update_archive(
 }
 
 /// Archives what the replica has. The source is lost, so the replica may have the only copy of its last commits.
-fn save_the_rest(replica: &mut Replica, mut archiver: Archiver) {
+fn archive_last_commits(replica: &mut Replica, mut archiver: Archiver) {
     if replica.load().is_err() {
         return;
     }

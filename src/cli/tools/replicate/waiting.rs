@@ -78,7 +78,7 @@ impl RetiredFile {
 
 impl ArchiveQueue {
     /// Finds the old files that an earlier run has left.
-    pub fn beside(replica: &Path) -> anyhow::Result<ArchiveQueue> {
+    pub fn of_earlier_run(replica: &Path) -> anyhow::Result<ArchiveQueue> {
         let (dir, name) = place(replica)?;
         let prefix = format!("{name}.unarchived-");
         let mut left = Vec::new();

@@ -6,7 +6,7 @@ use super::{Advice, NodeLocation};
 use crate::admin::history::without_pack_id;
 use crate::admin::model::{NodeAnomalyStatus, NodeStatus, Status};
 use crate::admin::view::ClusterView;
-use crate::control::{DecisionKind, Settings};
+use crate::control::{AUTOMATIC, DecisionKind, Settings};
 use crate::policy::patience::INTERRUPTIONS_ALARMING;
 use crate::types::NodeId;
 
@@ -130,7 +130,7 @@ fn failed_pack(view: &ClusterView, status: &Status) -> Option<Advice> {
         .rfind(|decision| DecisionKind::of(&decision.what).is_of_pack())?;
     let is_recent = view.now_wall_us.saturating_sub(last.wall_us) < FAILED_PACK_US;
     let has_failed = DecisionKind::of(&last.what) == DecisionKind::PackCancel
-        && last.asked_by == "automatic"
+        && last.asked_by == AUTOMATIC
         && status.pack_again.is_none();
     (has_failed && is_recent)
         .then(|| Advice::PackAgain { why: without_pack_id(&last.why).to_owned() })

@@ -4,6 +4,7 @@ use super::{WIDTH, milliseconds, shorten};
 use crate::admin::history::{Decision, History};
 use crate::admin::shell::printable;
 use crate::admin::wrap;
+use crate::control::AUTOMATIC;
 
 /// Longest reason in the history on a terminal, in characters: about two lines. `--explain` shows it in full.
 const WHY_CHARS_MAX: usize = 125;
@@ -33,7 +34,7 @@ pub fn history(history: &History, cut: bool) -> String {
             &row(&number.to_string(), &time, &epoch.to_string(), &printable(&heading(decision))),
             WIDTH,
         );
-        let by = (asked_by != "automatic").then(|| format!("asked by {asked_by}"));
+        let by = (asked_by != AUTOMATIC).then(|| format!("asked by {asked_by}"));
         let why =
             Vec::from_iter(by.into_iter().chain((!why.is_empty()).then(|| why.clone()))).join(": ");
         if !why.is_empty() {

@@ -3,7 +3,8 @@
 //! Each node says in its heartbeats whether such a pack is due on its disk (`policy::low_space`). The leader adds no
 //! state of its own, so a change of the leader neither repeats nor delays the pack.
 
-use super::{AUTOMATIC, check_cluster, check_in_sync};
+use super::{check_cluster, check_in_sync};
+use crate::control::AUTOMATIC;
 use crate::failover::controller::{Controller, ControllerAction, ControllerView, name};
 use crate::mutants::{self, Mutant};
 use crate::policy::disk_space;

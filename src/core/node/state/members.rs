@@ -10,7 +10,7 @@ use packmaster_proto::control::{
     PeerMessage,
 };
 
-use crate::control::{Member, PROVISIONAL_ID_MIN};
+use crate::control::{AUTOMATIC, Member, PROVISIONAL_ID_MIN};
 use crate::delays::NEWCOMER_MS;
 use crate::mutants::{self, Mutant};
 use crate::node::state::{Action, Context, consensus, peers, voter};
@@ -210,7 +210,7 @@ pub fn let_moved_in(cx: &mut Context) {
     cx.members.moved.remove(&id);
     let change = Some(MemberChange { peer: Some(peer), ..MemberChange::default() });
     let reason = "it reports that it has moved, and has its certificate".to_owned();
-    let (after, asked_by) = (cx.control.members_changed(), "automatic".to_owned());
+    let (after, asked_by) = (cx.control.members_changed(), AUTOMATIC.to_owned());
     consensus::propose(
         Kind::MemberSet(MemberSet { node: id.0, asked_by, after, reason, change }),
         cx,
@@ -272,7 +272,7 @@ pub fn let_new_disk_in(own: &Beat, cx: &mut Context) {
             node: member.id.0,
             was: member.disk_uuid?.to_vec().into(),
             disk_uuid: disk.uuid.to_vec().into(),
-            asked_by: "automatic".into(),
+            asked_by: AUTOMATIC.into(),
             reason: "repair.replaced_disk is automatic".into(),
         })
     });

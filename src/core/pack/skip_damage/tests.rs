@@ -59,7 +59,7 @@ impl File {
         let blocks: BTreeSet<u64> = damaged.iter().map(|at| at - at % CHECK_BLOCK).collect();
         let damage_map = (!blocks.is_empty()).then(|| self.shelf.damage_map(blocks, tip).unwrap());
         let build = BuildBaseJob::new(NAME.into(), Generation(2), p, tip, "new".into());
-        match Job::Build(build.around(damage_map.map(Arc::new))).run(&self.disk)? {
+        match Job::Build(build.skipping_damage(damage_map.map(Arc::new))).run(&self.disk)? {
             JobOutcome::Built(built) => Ok(built.base_hash),
             _ => panic!("a build had another result"),
         }

@@ -232,9 +232,9 @@ fn a_place_that_was_fetched_from_an_earlier_index_is_not_used() {
     assert!(shelf.expect_index(&shelf.tip()));
     assert!(shelf.rely_on(run(&mem, &shelf, 4).0).is_some());
     shelf.keep_reads(true);
-    shelf.give(early);
+    shelf.add_prefetched(early);
     assert!(shelf.load_cached(Oid(500)).is_err());
-    shelf.give(fetch(&shelf));
+    shelf.add_prefetched(fetch(&shelf));
     assert_eq!(shelf.load_cached(Oid(500)).unwrap(), whole(&mem).load(Oid(500)).unwrap());
 }
 

@@ -149,10 +149,16 @@ impl Shelf {
 
     /// Provides prefetched data for the loads of this step. Ignored if it belongs to another file, or if this one was
     /// cut back since, because the bytes at the same offsets may be different.
-    pub fn give(&self, prefetched: UncachedReadResult) {
+    pub fn add_prefetched(&self, prefetched: UncachedReadResult) {
         if replay_log::read(|| Arc::ptr_eq(&prefetched.lineage, &self.lineage)) {
-            self.step_reads.give(prefetched);
+            self.step_reads.add_prefetched(prefetched);
         }
+    }
+
+    /// The released name of `add_prefetched`.
+    #[doc(hidden)]
+    pub fn give(&self, prefetched: UncachedReadResult) {
+        self.add_prefetched(prefetched);
     }
 
     /// `true` begins a step, `false` ends it. In a step, loads may use data that was read earlier in it.

@@ -155,7 +155,7 @@ impl AdminGateway {
         let _waiting = RequestGuard { inner: self.0.clone(), request };
         self.0.to_core.put(Input::Admin { request, message });
         match timeout(within, answered).await {
-            Ok(Ok(reply)) if is_top => self.0.names.complete(reply),
+            Ok(Ok(reply)) if is_top => self.0.names.add_to_top_reply(reply),
             Ok(Ok(reply)) => reply,
             // There was no answer, or the node is shutting down.
             _ => AdminReply {

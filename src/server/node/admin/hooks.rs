@@ -11,6 +11,7 @@ use std::time::Duration;
 use packmaster_core::admin::events::{Event, EventDetector};
 use packmaster_core::admin::history::History;
 use packmaster_core::admin::model::Status;
+use packmaster_core::control::AUTOMATIC;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest, NoteHook, Outcome};
 use serde::de::DeserializeOwned;
@@ -172,5 +173,5 @@ async fn read<T: DeserializeOwned>(gateway: &AdminGateway, verb: Verb) -> Option
 }
 
 async fn ask(gateway: &AdminGateway, verb: Verb) -> AdminReply {
-    gateway.ask(AdminRequest { id: 0, asked_by: "automatic".into(), verb: Some(verb) }).await
+    gateway.ask(AdminRequest { id: 0, asked_by: AUTOMATIC.into(), verb: Some(verb) }).await
 }

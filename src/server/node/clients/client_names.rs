@@ -34,7 +34,7 @@ impl ClientNames {
     }
 
     /// Adds the clients' names to a reply for `ctl top`. A refusal is returned unchanged.
-    pub fn complete(&self, reply: AdminReply) -> AdminReply {
+    pub fn add_to_top_reply(&self, reply: AdminReply) -> AdminReply {
         let Ok(mut top) = serde_json::from_slice::<NodeActivityReport>(&reply.json) else {
             return reply;
         };

@@ -236,7 +236,7 @@ impl Links {
         me.tokens.add(peer.id);
         let gates: [Arc<SharedLinkState>; LANES.len()] =
             std::array::from_fn(|_| Arc::new(SharedLinkState::new(*queued_bytes_max)));
-        let is_elsewhere = Arc::new(AtomicBool::new(false));
+        let uses_configured_address = Arc::new(AtomicBool::new(false));
         let lanes = LANES.map(|lane| {
             let (queue, queued) = unbounded_channel();
             let gate = gates[lane as usize].clone();
@@ -245,7 +245,7 @@ impl Links {
                 me: me.clone(),
                 guard: guard.clone(),
                 is_plain: AtomicBool::new(false),
-                routes: MemberConnectors::new(&addresses.0, addresses.1.as_deref(), is_elsewhere.clone()),
+                routes: MemberConnectors::new(&addresses.0, addresses.1.as_deref(), uses_configured_address.clone()),
                 peer: peer.clone(),
                 lane,
                 gate: gate.clone(),

@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use packmaster_core::admin::history::{Decision, History};
 use packmaster_core::admin::render::milliseconds;
-use packmaster_core::control::DecisionKind;
+use packmaster_core::control::{AUTOMATIC, DecisionKind};
 
 use super::{clock, parse_time, span};
 
@@ -34,7 +34,7 @@ fn event(first: &Decision, later: &[Decision]) -> Option<Event> {
     let next =
         |kinds: &[DecisionKind]| later.iter().find(|decision| kinds.contains(&decision.kind()));
     let mut cause = first.why.clone();
-    if first.asked_by != "automatic" && !cause.contains(&first.asked_by) {
+    if first.asked_by != AUTOMATIC && !cause.contains(&first.asked_by) {
         cause += &format!("; by {}", first.asked_by);
     }
     let (kind, end, title) = match first.kind() {
@@ -54,7 +54,7 @@ fn event(first: &Decision, later: &[Decision]) -> Option<Event> {
         }
         DecisionKind::PackStart => {
             // An automatic pack has its cause in `asked_by`.
-            cause = if first.asked_by.starts_with("automatic") {
+            cause = if first.asked_by.starts_with(AUTOMATIC) {
                 first.asked_by.clone()
             } else {
                 format!("asked for by {}", first.asked_by)

@@ -26,7 +26,7 @@ use crate::client::here;
 use crate::client::units::{CONDITION, DROP_IN, SYSTEM_UNITS, SystemdUnit};
 
 /// The settings of deploy/systemd/packmaster.service that a user's instance of systemd can apply too.
-const FOR_ALL: &str = "\
+const UNPRIVILEGED_SETTINGS: &str = "\
 Type=notify
 TimeoutStartSec=infinity
 TimeoutStopSec=30
@@ -188,9 +188,12 @@ impl SystemdUnitSpec {
             text += "EnvironmentFile=\nExecStart=\n";
         } else if let (Role::Proxy, Some(address)) = (self.role, self.clients.first()) {
             let address = plain(Path::new(&address.to_string()))?;
-            writeln!(text, "{FOR_ALL}ExecReload=\"{program}\" proxy reload \"{address}\"")?;
+            writeln!(
+                text,
+                "{UNPRIVILEGED_SETTINGS}ExecReload=\"{program}\" proxy reload \"{address}\""
+            )?;
         } else {
-            writeln!(text, "{FOR_ALL}ExecReload=/bin/sh -c 'kill -HUP $$MAINPID'")?;
+            writeln!(text, "{UNPRIVILEGED_SETTINGS}ExecReload=/bin/sh -c 'kill -HUP $$MAINPID'")?;
         }
         write!(
             text,

@@ -116,11 +116,11 @@ fn open(path: &Path, parameter: &str) -> Result<Connection> {
     Ok(Connection::open_with_flags(uri, flags)?)
 }
 
-/// Copies all objects into `to`. Returns false if it stopped early because `goes_on` returned false.
+/// Copies all objects into `to`. Returns false if it stopped early because `should_continue` returned false.
 fn read_objects(
     database: &Connection,
     to: &mut ImportStagingFile,
-    goes_on: impl Fn() -> Result<bool>,
+    should_continue: impl Fn() -> Result<bool>,
 ) -> Result<bool> {
     let mut objects = database
         .prepare("SELECT id, data, refs FROM objects")
@@ -139,7 +139,7 @@ fn read_objects(
         record.extend_from_slice(refs);
         to.put(oid, &record)?;
         count += 1;
-        if count % CHECK_EVERY == 0 && !goes_on()? {
+        if count % CHECK_EVERY == 0 && !should_continue()? {
             return Ok(false);
         }
     }

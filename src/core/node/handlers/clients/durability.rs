@@ -53,7 +53,7 @@ impl DurusClientHandler {
     /// Disconnects held clients that were shown more than `point`, after the file was cut back to it or replaced by one
     /// that shows `applied`. This node serves clients again when everything that its file shows is committed.
     pub fn drop_shown(&mut self, point: Seq, applied: Seq, cx: &mut Context) {
-        let shown = self.sessions.newest_shown();
+        let shown = self.sessions.newest_visible_seq();
         cx.acknowledged.on_cut(point);
         if mutants::broken(Mutant::LostStillServed) && point < shown {
             return self.sessions.jumped(applied);

@@ -97,7 +97,7 @@ impl DurusClientHandler {
     /// Updates the sessions after a flip from generation `from`. After a restore, any object may have changed.
     pub fn on_flipped(&mut self, from: Generation, cx: &mut Context) {
         if cx.file.shelf().is_restored() && !mutants::broken(Mutant::RestoreNotTold) {
-            self.sessions.jumped(self.sessions.newest_shown());
+            self.sessions.jumped(self.sessions.newest_visible_seq());
         }
         if cx.control.has_reused_oids_since(from) {
             let mut actions = Vec::new();

@@ -339,7 +339,7 @@ impl DurusClientHandler {
             self.sessions.prefetched_for_later(conn, &mut actions);
             return self.on_session_actions(actions, cx);
         }
-        cx.file.shelf().give(read);
+        cx.file.shelf().add_prefetched(read);
         self.with_view(cx, |sessions, now, view, actions| {
             sessions.prefetched(conn, now, view, actions)
         });

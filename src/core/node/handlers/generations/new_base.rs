@@ -84,7 +84,7 @@ impl NewBaseStage {
         let job = cx.jobs.next_job();
         let file = cx.file.shelf().name().to_string();
         let build = BuildBaseJob::new(file, generation, p, f, building_name(job))
-            .around(local_file::damage_map_at(p, cx));
+            .skipping_damage(local_file::damage_map_at(p, cx));
         let work = Job::Build(build.with_blocks(cx.setup.block_bytes));
         jobs::start_job_as(job, GenerationJob::NewBase, work, cx);
         NewBaseStage::Building { job }

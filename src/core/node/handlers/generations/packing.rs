@@ -314,7 +314,7 @@ impl GenerationHandler {
     /// Handles an agreed base that differs from this node's. Drops this node's base if it was outvoted, or if the node
     /// has already continued with it. Otherwise keeps it, since it may still become the agreed one.
     fn give_up_other_base(&mut self, pack: &Pack, cx: &mut Context) {
-        let goes_on = match &self.pack.building {
+        let keeps_base = match &self.pack.building {
             BuildState::Making { base: NewBaseStage::Building { .. }, .. } => true,
             BuildState::Making { base: NewBaseStage::Built { .. }, .. } => {
                 !pack.is_outvoted(cx.setup.id)
@@ -322,7 +322,7 @@ impl GenerationHandler {
             BuildState::Making { .. } | BuildState::Following { .. } => false,
             BuildState::Waiting | BuildState::Failed(_) => true,
         };
-        if goes_on {
+        if keeps_base {
             return;
         }
         let ours = self.pack.mine.map(|mine| mine.base_hash).unwrap_or_default();

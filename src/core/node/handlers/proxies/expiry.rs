@@ -17,7 +17,7 @@ use crate::types::{BootId, Now};
 
 /// A proxy is forgotten after this many consecutive checks have not found it. Counting checks instead of time leaves
 /// out periods in which this node is suspended or has no master.
-const CHECKS: u64 = 20;
+const MISSED_CHECKS_MAX: u64 = 20;
 
 /// Detects dead proxies: counts the consecutive checks in which no node has reported each enrolled proxy.
 #[derive(Default, Serialize, Deserialize)]
@@ -30,7 +30,7 @@ pub struct DeadProxyDetector {
 
 impl DeadProxyDetector {
     pub fn is_due(&mut self, cx: &Context) -> bool {
-        self.checked.take(cx.setup.timing.proxy_forgotten_ms / CHECKS, cx.now)
+        self.checked.take(cx.setup.timing.proxy_forgotten_ms / MISSED_CHECKS_MAX, cx.now)
     }
 
     /// Forgets `blocker`, the proxy that holds the oid of the missing root object, if it stays silent. `own`: the
@@ -83,7 +83,7 @@ impl DeadProxyDetector {
         for proxy in beats.flat_map(|beat| &beat.report().proxies).chain(own) {
             self.missed.remove(&BootId(proxy.id));
         }
-        let is_gone = |id| master == Some(me) && self.missed.get(&id) > Some(&CHECKS);
+        let is_gone = |id| master == Some(me) && self.missed.get(&id) > Some(&MISSED_CHECKS_MAX);
         let gone: Vec<_> = cx.control.proxies().filter(|(id, _)| is_gone(*id)).collect();
         for (id, enrolled) in gone {
             slog::info!(cx.log, "forgetting a silent proxy"; "id" => format!("{:016x}", id.0));

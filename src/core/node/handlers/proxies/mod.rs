@@ -52,7 +52,7 @@ pub struct ConnectedProxies {
     links: BTreeMap<LinkId, ProxyConnection>,
     flip: Option<LastGenerationFlip>,
     /// What `poll` has last acted on: the state, the newest transaction for proxies, and the last Raft index.
-    polled: (NodeState, Seq, u64),
+    at_last_poll: (NodeState, Seq, u64),
     due_us: u64,
     /// The number of disk reads for proxies so far.
     reads: u64,
@@ -114,7 +114,7 @@ impl ConnectedProxies {
     fn take(&mut self, id: LinkId, message: LinkMessage, cx: &mut Context) -> HandlerResult {
         let Some(link) = self.links.get_mut(&id) else { return Ok(()) };
         link.heard = cx.now;
-        let state = self.polled.0;
+        let state = self.at_last_poll.0;
         let LinkMessage { incarnation, kind: Some(kind) } = message else {
             if link.sends_busy
                 && cx.now.mono_us + PONG_EVERY_US >= link.pong_due_us + PONG_WHILE_READING_US
@@ -204,7 +204,7 @@ impl ConnectedProxies {
     }
 
     pub fn on_prefetched(&mut self, number: ConnId, read: UncachedReadResult, cx: &mut Context) {
-        cx.file.shelf().give(read);
+        cx.file.shelf().add_prefetched(read);
         let followers = self.links.values_mut().filter_map(|link| link.follower.as_mut());
         followers.for_each(|follower| follower.on_read(number));
         self.due_us = 0;
@@ -242,9 +242,11 @@ impl ConnectedProxies {
             return;
         }
         let state = state(serving, counts, cx);
-        let before =
-            std::mem::replace(&mut self.polled, (state, feed::newest(cx), cx.control.applied()));
-        if before == self.polled && cx.now.mono_us < self.due_us {
+        let before = std::mem::replace(
+            &mut self.at_last_poll,
+            (state, feed::newest(cx), cx.control.applied()),
+        );
+        if before == self.at_last_poll && cx.now.mono_us < self.due_us {
             return;
         }
         if self.learned.take(PING_EVERY_MS, cx.now) {

@@ -96,8 +96,8 @@ impl DamageExaminationProgress {
 
     fn begin(&mut self, settled: Seq, cx: &mut Context) {
         let Some(damage_map) = local_file::damage_map_at(settled, cx) else { return };
-        let mark =
-            MarkJob::new(cx.file.shelf().name().to_owned(), settled).around(Some(damage_map));
+        let mark = MarkJob::new(cx.file.shelf().name().to_owned(), settled)
+            .skipping_damage(Some(damage_map));
         self.running = Some((jobs::start_job(JobPurpose::Examine, Job::Mark(mark), cx), settled));
     }
 }

@@ -17,7 +17,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// The archive is listed this often, and whenever the writer has seen a change.
 const REVIEW_EVERY: Duration = Duration::from_secs(86_400);
 /// While there is a fault or an error, the archive is listed this often.
-const AGAIN_AFTER: Duration = Duration::from_secs(600);
+const REVIEW_IN_TROUBLE_EVERY: Duration = Duration::from_secs(600);
 
 /// The state of the thread that lists, verifies and prunes the archive.
 struct ArchiveMaintenance<'a> {
@@ -68,7 +68,11 @@ impl ArchiveMaintenance<'_> {
         let may_verify =
             term.has_uploaded.load(Ordering::Relaxed) && Instant::now() >= self.verification_due;
         let verifies = may_verify && term.health.is_verification_due(every_us, term.time().wall_us);
-        let pause = if self.has_trouble() { self.term.pause(AGAIN_AFTER) } else { REVIEW_EVERY };
+        let pause = if self.has_trouble() {
+            self.term.pause(REVIEW_IN_TROUBLE_EVERY)
+        } else {
+            REVIEW_EVERY
+        };
         let is_due = verifies || self.reviewed.elapsed() >= pause || !self.probe();
         if !has_changed && !is_due {
             return;
@@ -88,7 +92,7 @@ impl ArchiveMaintenance<'_> {
         warn!(term.log, "the archive is incomplete or damaged, or can't be read back";
             "why" => failure.unwrap_or(report.fault));
         if may_verify {
-            self.verification_due = self.reviewed + self.term.pause(AGAIN_AFTER);
+            self.verification_due = self.reviewed + self.term.pause(REVIEW_IN_TROUBLE_EVERY);
         }
         // The writer can only repair the newest folder. The review that the writer requests after a repair must not
         // trigger another repair.

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use packmaster_core::admin::model::{NodeStatus, Status};
+use packmaster_core::control::AUTOMATIC;
 use packmaster_core::types::NodeId;
 use packmaster_proto::admin::SetMember;
 use packmaster_proto::admin::admin_request::Verb;
@@ -104,6 +105,6 @@ pub(super) async fn call_back(
     let change = Some(MemberChange { peer: Some(peer), ..MemberChange::default() });
     let reason = "it answers at this address, and has its certificate".to_owned();
     let set = SetMember { node: node.name.clone(), dry_run: false, force: true, reason, change };
-    ask_core(gateway, "automatic", Verb::SetMember(set)).await?;
+    ask_core(gateway, AUTOMATIC, Verb::SetMember(set)).await?;
     Ok(Reply::default())
 }

@@ -27,7 +27,7 @@ pub(super) struct MemberConnectors {
     /// The address that the member has announced, which has replaced the one in `configured`.
     announced: Option<String>,
     /// Whether the member was found at the `configured` address. All lanes follow the control lane.
-    is_elsewhere: Arc<AtomicBool>,
+    uses_configured_address: Arc<AtomicBool>,
     /// Since when the member does not answer at the agreed address.
     silent: Option<Instant>,
 }
@@ -36,21 +36,21 @@ impl MemberConnectors {
     pub(super) fn new(
         agreed: &str,
         configured: Option<&str>,
-        is_elsewhere: Arc<AtomicBool>,
+        uses_configured_address: Arc<AtomicBool>,
     ) -> MemberConnectors {
         let configured = configured.map(PeerConnector::new);
         MemberConnectors {
             agreed: PeerConnector::new(agreed),
             configured,
             announced: None,
-            is_elsewhere,
+            uses_configured_address,
             silent: None,
         }
     }
 
     pub(super) fn present(&self) -> &PeerConnector {
         match &self.configured {
-            Some(configured) if self.is_elsewhere.load(Ordering::Acquire) => configured,
+            Some(configured) if self.uses_configured_address.load(Ordering::Acquire) => configured,
             _ => &self.agreed,
         }
     }
@@ -69,7 +69,9 @@ impl OutboundLinkTask {
             self.routes.announced = announced;
         }
         let Some(configured) = &self.routes.configured else { return };
-        if self.lane != Lane::Control || self.routes.is_elsewhere.swap(false, Ordering::AcqRel) {
+        if self.lane != Lane::Control
+            || self.routes.uses_configured_address.swap(false, Ordering::AcqRel)
+        {
             return;
         }
         if self.routes.silent.get_or_insert_with(Instant::now).elapsed() < ELSEWHERE_AFTER {
@@ -89,7 +91,7 @@ impl OutboundLinkTask {
         let address = self.routes.announced.as_ref().unwrap_or(&self.peer.peer);
         if answered.is_ok_and(|(_, answer)| knows_of_move(&answer, address)) {
             self.tell("found at the address in the configuration", "");
-            self.routes.is_elsewhere.store(true, Ordering::Release);
+            self.routes.uses_configured_address.store(true, Ordering::Release);
             self.gate.dial_now.notify_one();
         }
     }

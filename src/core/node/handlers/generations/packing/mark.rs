@@ -5,7 +5,7 @@ use packmaster_proto::control::{PackCancel, PackSeal, RestoreSeal};
 use roaring::RoaringTreemap;
 
 use super::{MarkState, is_due, restore, settled};
-use crate::control::{Pack, PackMarkResult};
+use crate::control::{AUTOMATIC, Pack, PackMarkResult};
 use crate::delays::{PROPOSE_AGAIN_MS, RetryTimer};
 use crate::mutants::Mutant;
 use crate::node::handlers::generations::GenerationHandler;
@@ -51,7 +51,7 @@ impl GenerationHandler {
                     && local_file::damage_map_at(settled(cx), cx).is_none() => {}
             MarkState::No => {
                 let mark = MarkJob::new(cx.file.shelf().name().to_string(), settled(cx));
-                let mark = mark.around(local_file::damage_map_at(settled(cx), cx));
+                let mark = mark.skipping_damage(local_file::damage_map_at(settled(cx), cx));
                 let job = jobs::start_job(GenerationJob::Mark, Job::Mark(mark), cx);
                 slog::info!(cx.log, "pack: marking"; "generation" => pack.generation.0, "at" => settled(cx).0);
                 self.pack.begin(cx.now);
@@ -194,7 +194,7 @@ impl GenerationHandler {
             pack: id.0,
             generation: generation.0,
             why: why.to_string(),
-            asked_by: "automatic".into(),
+            asked_by: AUTOMATIC.into(),
         };
         consensus::propose(CommandKind::PackCancel(cancel), cx);
     }
