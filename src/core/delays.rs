@@ -318,10 +318,6 @@ pub const IDLE_MS: u64 = 2000;
 /// A promote that could not begin for this long after its time is cancelled: it must not surprise anybody hours later.
 pub const SCHEDULE_MISSED_MS: u64 = 600_000;
 
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::RetryTimer as Retry;
-
 #[cfg(test)]
 mod tests {
     use super::*;

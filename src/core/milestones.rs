@@ -140,10 +140,3 @@ pub(crate) fn reach(milestone: Milestone) {
 pub(crate) fn conflict(id: CommitId, why: ConflictCause) {
     reach(Milestone::Conflict(id, why));
 }
-
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{
-    ConflictCause as Conflict, DecisionMilestone as Decided, DurusCommandKind as Command,
-    WholeFilePassKind as Pass,
-};

@@ -98,10 +98,6 @@ pub fn formats() -> Formats {
     }
 }
 
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::ProtocolVersionRange as Protocols;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -71,7 +71,3 @@ pub(crate) fn read(bytes: usize) {
         work.read_bytes += bytes as u64;
     });
 }
-
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::StepCostCounters as Work;

@@ -4,7 +4,7 @@ use cluster_tests::binary::{PREVIOUS, release};
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::fixture::print;
 use packmaster::admin::model::Status;
-use packmaster::admin::problems::Problem;
+use packmaster_core::admin::problems::Problem;
 use serde_json::Value;
 
 use crate::own_archive::{archived, set};

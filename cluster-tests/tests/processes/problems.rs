@@ -5,7 +5,7 @@ use std::fs;
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::proxy::Proxy;
 use cluster_tests::stock;
-use packmaster::admin::problems::KINDS;
+use packmaster_core::admin::problems::KINDS;
 use rustix::process::Signal;
 use serde_json::Value;
 

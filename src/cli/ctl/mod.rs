@@ -262,10 +262,6 @@ fn done(reply: AdminReply) -> CtlOutput {
     CtlOutput { text: reply.message, json, code: 0 }
 }
 
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::OutputFormat as Output;
-
 #[cfg(test)]
 mod tests {
     use clap::Parser;

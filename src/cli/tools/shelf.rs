@@ -163,7 +163,3 @@ fn scan_at(
     bar.finish_and_clear();
     Ok((scan, end))
 }
-
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{FileDiagnosis as Examined, OutputFormat as Output, SuggestedRemedy as Next};

@@ -382,9 +382,5 @@ fn better_master(view: &ClusterView, status: &Status) -> Option<Advice> {
     is_better.then(|| Advice::PromoteBetter { name: best.name.clone(), priority: best.priority })
 }
 
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::NodeLocation as At;
-
 #[cfg(test)]
 mod tests;

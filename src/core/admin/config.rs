@@ -81,10 +81,6 @@ pub fn readable(setting: &Setting) -> String {
     if setting.is_default { format!("{value} ({DEFAULT})") } else { value }
 }
 
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::ConfigListing as Shown;
-
 #[cfg(test)]
 mod tests {
     use super::*;

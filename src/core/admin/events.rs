@@ -281,7 +281,3 @@ fn event(
         problem: None,
     }
 }
-
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::EventDetector as Events;

@@ -250,12 +250,6 @@ fn kept(view: &ClusterView, number: u64, bytes: u64, why: String) -> GenerationF
     }
 }
 
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{
-    GenerationFile as Kept, GenerationListing as Generations, RetainedFiles as HeldBack,
-};
-
 #[cfg(test)]
 mod tests {
     use packmaster_proto::control::{GenerationRecord, NodeReport};

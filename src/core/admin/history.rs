@@ -130,10 +130,6 @@ pub fn without_pack_id(why: &str) -> &str {
     why.rsplit_once(" (pack ").map_or(why, |(why, _)| why)
 }
 
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::DecisionNotFoundError as NoDecision;
-
 #[cfg(test)]
 mod tests {
     use packmaster_proto::control::Member;

@@ -130,7 +130,3 @@ impl MaintenanceStatus {
         out
     }
 }
-
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{DueTime as Due, ScheduledPromoteStatus as Scheduled};

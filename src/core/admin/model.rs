@@ -201,13 +201,3 @@ pub struct PassedOverCandidate {
     /// What excludes it or ranks it lower, for people.
     pub why: String,
 }
-
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{
-    CorruptionStatus as RotStatus, DamageExaminationStatus as Content,
-    ElectionPhaseStatus as Phase, MissingFilesStatus as FilesStatus,
-    NodeAnomalyStatus as Disbelieved, NodePackProgress as PackNode, PassedOverCandidate as Loser,
-    RunningRebaseStatus as RebaseNow, SupportedVersions as Formats, UnrepairedBlocks as Unrepaired,
-    VerifiedPosition as Verified,
-};

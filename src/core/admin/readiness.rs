@@ -240,11 +240,5 @@ pub fn is_sound(status: &Status) -> Judgement {
     }
 }
 
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{
-    IsolationReason as Isolation, ReadinessFailure as Unavailable, ReadinessInputs as Readiness,
-};
-
 #[cfg(test)]
 mod tests;

@@ -81,7 +81,3 @@ pub fn class_of(record: &[u8]) -> Option<String> {
     let mut names = names.split(|byte| *byte == b'\n').map(String::from_utf8_lossy);
     Some(format!("{}.{}", names.next()?, names.next().filter(|name| !name.is_empty())?))
 }
-
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{ActivityCounts as Counts, NodeActivityReport as NodeTop};

@@ -88,7 +88,3 @@ pub use state::{
     ElectionPhase, GenerationRecord, Mastership, Member, MemberConfig, Reason, Role, State,
     VOTES_MIN,
 };
-
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{ElectionPhase as Phase, MemberConfig as Configured};

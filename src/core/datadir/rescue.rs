@@ -308,9 +308,5 @@ fn write_raft_log(
     Ok(raft_log.append(&record)?)
 }
 
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::RescueNodeConfig as Rescued;
-
 #[cfg(test)]
 mod tests;

@@ -99,7 +99,3 @@ pub(crate) use sessions::Sessions;
 pub(crate) use still_cached::RemovedOidsStillCached;
 pub(crate) use turns::{QueuedTurn, TurnKind, TurnQueue, TurnRequest, TurnStatus, allowed_turn_ms};
 pub(crate) use waiting_notice::ClientThread;
-
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{LimitUnit as Unit, ListenerPolicy as Access};

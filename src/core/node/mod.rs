@@ -27,7 +27,3 @@ pub use state::setup::Setup;
 
 pub use crate::failover::controller::Timing;
 pub use crate::storage::task::FIRST;
-
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::PollTiming as Poll;

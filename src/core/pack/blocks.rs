@@ -302,13 +302,6 @@ fn opened(
     }
 }
 
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{
-    BaseBlockHashes as Blocks, BlockHasher as Lister, CheckCopyJob as Check,
-    CopyCheckResult as Checked, HashBlocksJob as List, ReadBlockJob as Read,
-};
-
 #[cfg(test)]
 mod tests {
     use super::*;

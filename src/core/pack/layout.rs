@@ -197,7 +197,3 @@ impl ContiguousWriteBuffer<'_> {
         Ok(())
     }
 }
-
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{BaseLayout as Laid, ObjectLocations as Objects};

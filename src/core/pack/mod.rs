@@ -312,14 +312,5 @@ fn between(from: u32, to: u32, part: u64, whole: u64) -> u32 {
     from + (f64::from(to - from) * share) as u32
 }
 
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{
-    BaseBlockHashes as Blocks, BlockVerdict as Judged, BlockVerifier as Judge,
-    BuildBaseJob as Build, FinishedBase as Built, HashCheckPlan as Proof, JobRateLimiter as Pace,
-    JobRateLimits as Rates, JobStepResult as Step, MarkJob as Mark, MarkResult as Marked,
-    RestoreBuildParams as Past,
-};
-
 #[cfg(test)]
 mod tests;

@@ -40,7 +40,3 @@ pub use driver::{BUSY, Driver, asks_for_vote};
 pub(crate) use driver::{DriverError, HEARTBEAT, RaftOutput};
 pub(crate) use log::SYNCS_PER_RECORD;
 pub use log::{OpenedLogContent, RaftLog, RaftLogError};
-
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::OpenedLogContent as Recovered;

@@ -205,7 +205,3 @@ fn end_frame(tape: &mut ReplayLog, at: usize) {
     let len = u32::try_from(tape.bytes.len() - at - 4).expect("a ring is smaller than 4 GiB");
     tape.bytes[at..at + 4].copy_from_slice(&len.to_be_bytes());
 }
-
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{RecordingHeader as Head, StepDescription as Shown};

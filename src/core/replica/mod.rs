@@ -172,10 +172,3 @@ impl From<JobError> for ReplicaError {
         }
     }
 }
-
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{
-    FileOffer as Offered, GenerationDescriptor as KnownBase, ReplicaFile as Held,
-    SharedSource as Shared, UpdateMethod as Way,
-};

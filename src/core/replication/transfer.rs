@@ -208,10 +208,6 @@ impl TransferredBytesCounter {
     }
 }
 
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::TransferSettings as Pacing;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -189,15 +189,3 @@ mod format_tests;
 #[cfg(test)]
 mod rot_tests;
 pub mod testing;
-
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{
-    DamageReportingError as Doubtful, FileChainVerifier as Verify, IncrementalSha1 as Hashing,
-    IndexWriter as Indexing, NewlySavedIndex as Written, OffsetMapLayout as MapShape,
-    OpenedShelf as Opened, SavedIndexExtent as SavedIndex, ScanItem as Found, ScanResult as End,
-    ScanResumePoint as Reached, ScanStepResult as Progress, SlotValueGenerator as Stitch,
-    TornTail as Torn, TransactionKind as Kind, TransactionSpan as Span, TxBuilder as Building,
-    TxRecordLocation as RecordAt, UncachedReadRequest as Prefetch,
-    UncachedReadResult as Prefetched, find_flipped_bit as turned_bit, reconstruct as restore,
-};

@@ -170,12 +170,5 @@ pub fn from_copies(
     }
 }
 
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{
-    DamagedFileMerge as Merge, FilePatches as Restored, MergeOutcome as Merged,
-    ReconstructJob as Work, ReconstructOutcome as Done, ReconstructTarget as Damaged,
-};
-
 #[cfg(test)]
 mod tests;

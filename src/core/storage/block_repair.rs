@@ -145,10 +145,6 @@ pub(crate) fn apply_patch(at: u64, patch: &[u8], offset: u64, bytes: &mut [u8]) 
     }
 }
 
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{BlockPatch as Mend, RepairOutcome as Mended, read_unchecked as as_it_is};
-
 #[cfg(test)]
 mod tests {
     use super::*;

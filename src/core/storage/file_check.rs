@@ -223,7 +223,3 @@ fn link_back(disk: &dyn Disk, name: &str, aside: &str) -> Result<bool, DiskError
     disk.sync_dir()?;
     Ok(true)
 }
-
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{ConstantFile as Kept, ExpectedFiles as Expected, FileCheckFindings as Looked};

@@ -193,7 +193,3 @@ impl<L: FileLayer> DiskFile for L {
         self.on_sync()
     }
 }
-
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::DirectoryOperation as Call;

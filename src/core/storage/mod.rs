@@ -271,7 +271,3 @@ pub trait Disk: Send + Sync {
     /// Number of bytes that can still be written.
     fn free_bytes(&self) -> Result<u64, DiskError>;
 }
-
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{block_repair as mend, file_check as names, set_aside as kept};

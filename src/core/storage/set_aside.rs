@@ -139,10 +139,6 @@ fn origin(orphan: &str) -> Option<(&str, u64)> {
     Some((file, offset.parse().ok()?))
 }
 
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{SetAsideFile as Kept, SetAsidePiece as Piece};
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -190,10 +190,6 @@ fn sealed(bytes: &[u8]) -> Option<&[u8]> {
     (u32::from_be_bytes(sum.try_into().ok()?) == crc32c::crc32c(numbers)).then_some(numbers)
 }
 
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::SyncedPosition as Note;
-
 #[cfg(test)]
 mod tests {
     use super::*;

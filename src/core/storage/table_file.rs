@@ -199,10 +199,6 @@ impl SavedChecksumTable {
     }
 }
 
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::DataFileIdentity as Identity;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -399,10 +399,6 @@ fn cut_back(
     file.sync()
 }
 
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{DiskTaskExecutor as Performer, DiskTaskResult as TaskDone};
-
 #[cfg(test)]
 mod tests {
     use std::sync::Mutex;

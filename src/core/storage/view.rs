@@ -124,13 +124,6 @@ impl Disk for DiskWithExtraFile<'_> {
     }
 }
 
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{
-    DiskWithExtraFile as WithFile, FilePrefix as Beginning, ReadOnlyFileAdapter as ReadOnly,
-    ReadableFile as View,
-};
-
 #[cfg(test)]
 mod tests {
     use super::*;

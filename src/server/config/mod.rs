@@ -229,11 +229,3 @@ impl Member {
         }
     }
 }
-
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{
-    AllowedNetworksByPort as Allow, CtlSocketConfig as HostSocket, DurationValue as Span,
-    HostConfigProblem as Finding, HostSystemFiles as Host, HttpAccessRules as Http,
-    OutputFormat as Output, UnixSocketPermissions as UnixSockets,
-};

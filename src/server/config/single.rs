@@ -190,10 +190,6 @@ fn level(number: u32) -> &'static str {
     }
 }
 
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::SingleNodeArgs as Single;
-
 #[cfg(test)]
 mod tests {
     use clap::Parser;

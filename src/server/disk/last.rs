@@ -51,10 +51,6 @@ impl LastTransaction {
     }
 }
 
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::LastTransaction as Last;
-
 #[cfg(test)]
 mod tests {
     use packmaster_core::shelf::Shelf;

@@ -29,7 +29,3 @@ pub fn all() -> BTreeSet<LocalNode> {
     };
     String::from_utf8_lossy(&table).lines().filter_map(found).collect()
 }
-
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::LocalNode as Found;

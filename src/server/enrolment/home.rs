@@ -282,7 +282,3 @@ pub(super) fn write_json(path: &Path, value: &impl Serialize) -> Result<()> {
     let json = serde_json::to_string_pretty(value).map_err(|error| failed(path, error.into()))?;
     Ok(replace(path, &json, 0o600)?)
 }
-
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{EnrolmentDirectory as Home, EnrolmentMetadata as Note};

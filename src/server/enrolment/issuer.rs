@@ -497,7 +497,3 @@ impl Issuer {
 fn reply_with(bundle: &TrustBundle) -> Reply {
     Reply { authorities: bundle.authorities(), lists: bundle.lists(), ..Reply::default() }
 }
-
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::NewInvitation as Invited;

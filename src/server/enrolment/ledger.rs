@@ -348,7 +348,3 @@ impl EnrolmentLedger {
         })
     }
 }
-
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::InvitationRow as Listed;

@@ -56,7 +56,3 @@ pub(crate) type Result<T> = std::result::Result<T, EnrolmentError>;
 pub(crate) fn refuse<T>(why: impl Into<String>) -> Result<T> {
     Err(EnrolmentError::Refused(why.into()))
 }
-
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::renewal as keeper;

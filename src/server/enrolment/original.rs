@@ -60,7 +60,3 @@ fn is_held(path: &Path) -> bool {
     let locks = std::fs::read_to_string("/proc/locks").unwrap_or_default();
     locks.lines().any(|lock| lock.contains(" WRITE ") && lock.contains(&id))
 }
-
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::ImportedFileStamp as Original;

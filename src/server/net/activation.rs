@@ -56,7 +56,3 @@ fn take(given: &mut ListenFd, number: usize) -> io::Result<SystemdListener> {
     }
     Ok(SystemdListener::Unix(given.take_unix_listener(number)?.expect(TAKEN)))
 }
-
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::SystemdListener as Passed;

@@ -248,7 +248,3 @@ impl AsFd for ClientSocket {
         self.0.get_ref().as_fd()
     }
 }
-
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{AcceptedStream as Accepted, BoundDurusListener as Bound, ClientSocket as Stream};

@@ -138,10 +138,6 @@ pub fn ended(rest: &[u8]) -> Result<(), FrameError> {
     }
 }
 
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::FrameParseOutcome as Taken;
-
 #[cfg(test)]
 mod tests {
     use packmaster_proto::control::Hello;

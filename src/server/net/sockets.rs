@@ -64,10 +64,6 @@ impl ShutdownReceiver {
     }
 }
 
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{ShutdownReceiver as StopSeen, ShutdownSender as Stop};
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -502,7 +502,3 @@ pub(crate) async fn serve_pages(
         warn!(log, "the HTTP port no longer works"; "why" => %error);
     }
 }
-
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{CoreInputChannel as Inlet, NodeExitOutcome as Exit, NodeResources as Parts};

@@ -349,10 +349,6 @@ pub fn read(fd: BorrowedFd<'_>, buf: &mut [u8]) -> io::Result<Option<usize>> {
     }
 }
 
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{AttachedSourceGuard as Attached, SocketInputSource as Source};
-
 #[cfg(test)]
 mod tests {
     use std::io::Write;

@@ -199,10 +199,6 @@ fn kind(input: &Input) -> &'static str {
     }
 }
 
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::ActionSink as Outlet;
-
 #[cfg(test)]
 mod tests {
     use packmaster_core::types::{ConnId, NodeId};

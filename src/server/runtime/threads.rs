@@ -331,10 +331,6 @@ impl RunningJob {
     }
 }
 
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::JobThreads as Jobs;
-
 #[cfg(test)]
 mod tests {
     use std::sync::Mutex;

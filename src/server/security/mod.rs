@@ -71,12 +71,3 @@ impl SecurityError {
         SecurityError::Invalid { path: path.to_owned(), why: why.into() }
     }
 }
-
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{
-    AcceptedCallerKind as Callers, AdminCertSymlinks as Published, CertFilesStamp as Stamp,
-    LoadedTlsCredentials as Keys, MaybeTlsStream as Socket, NewCertificate as Made,
-    PemFilePaths as Files, Principal as Shown, ReloadableTlsCredentials as KeysInUse,
-    TlsRecordCodec as Records, TransportSecurity as Guard,
-};

@@ -59,7 +59,3 @@ async fn answer(
     }
     response
 }
-
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::HttpClientPrivilege as Reader;

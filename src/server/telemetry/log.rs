@@ -281,10 +281,6 @@ impl Drain for Writer {
     }
 }
 
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{LogReopenTrigger as Reopen, LogThrottle as Seldom, SharedLogState as Control};
-
 #[cfg(test)]
 mod tests {
     use super::*;

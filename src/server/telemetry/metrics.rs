@@ -170,9 +170,5 @@ impl Collector for Exposition {
     }
 }
 
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{EventMetrics as Measures, OptionalMetricValue as Reading};
-
 #[cfg(test)]
 mod tests;

@@ -29,7 +29,3 @@ use crate::system::{lock, wall_us};
 pub fn parse_status(json: &[u8]) -> serde_json::Result<Status> {
     serde_json::from_slice(json)
 }
-
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::LogReopenTrigger as Reopen;

@@ -118,7 +118,3 @@ impl NodeTelemetryState {
         out.text(&*self.measures)
     }
 }
-
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::NodeTelemetryState as Monitor;

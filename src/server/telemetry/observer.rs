@@ -120,10 +120,6 @@ fn seconds(from: Now, to: Now) -> f64 {
     micros(from, to) as f64 / 1e6
 }
 
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::UnreportedProxyMetrics as Unreported;
-
 #[cfg(test)]
 mod tests {
     use packmaster_core::control::Reason;

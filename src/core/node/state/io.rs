@@ -452,10 +452,6 @@ pub fn is_for_clients(message: &PeerMessage) -> bool {
     matches!(message.kind, Some(Kind::Append(_) | Kind::Confirm(_) | Kind::ClientReply(_)))
 }
 
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::PollTiming as Poll;
-
 #[cfg(test)]
 mod tests {
     use packmaster_proto::replication as pb;

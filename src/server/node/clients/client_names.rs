@@ -44,7 +44,3 @@ impl ClientNames {
         data_reply(reply.id, &top)
     }
 }
-
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::ClientNameGuard as Named;

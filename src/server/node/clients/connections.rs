@@ -524,13 +524,6 @@ impl WriteHalf<'_> {
     }
 }
 
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{
-    ClientConnectionTable as Clients, CloseCause as Closing, ReplyBatcher as Replies,
-    SharedClientState as DurusPort,
-};
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -142,10 +142,6 @@ fn files_allowed() -> Option<(u64, u64)> {
     Some((words.next()??, words.next()??))
 }
 
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{ClientConnectionQuota as Quota, LimitHitCounters as Limits, LogThrottle as Seldom};
-
 #[cfg(test)]
 mod tests {
     use super::*;

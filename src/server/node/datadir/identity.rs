@@ -17,10 +17,6 @@ pub fn new_boot() -> Result<BootId, IdentityError> {
     Ok(BootId(u64::from_be_bytes(bytes) | 1))
 }
 
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::DiskIdentity as Known;
-
 #[cfg(test)]
 mod tests {
     use super::*;

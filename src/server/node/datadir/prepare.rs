@@ -252,10 +252,6 @@ fn rescued(config: &Config) -> RescueNodeConfig {
     }
 }
 
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::PreparedDataDirectory as Prepared;
-
 #[cfg(test)]
 mod tests {
     use packmaster_core::shelf::testing::plain_file;

@@ -141,10 +141,6 @@ pub fn message(member: &Member) -> control::Member {
     member.message()
 }
 
-// The name under which 0.3.0 exported it.
-#[doc(hidden)]
-pub use self::AddressBook as Book;
-
 #[cfg(test)]
 mod tests {
     use super::*;

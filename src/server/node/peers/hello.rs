@@ -238,10 +238,6 @@ impl OwnIdentity {
     }
 }
 
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{OwnIdentity as Me, PeerKind as Visitor};
-
 #[cfg(test)]
 mod tests {
     use packmaster_core::node::io::LANES;

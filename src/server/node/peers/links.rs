@@ -511,9 +511,5 @@ async fn refused(gate: &SharedLinkState, route: &PeerConnector) {
     }
 }
 
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{InboundPeerNotifier as Bells, SharedLinkContext as Wiring};
-
 #[cfg(test)]
 mod tests;

@@ -375,9 +375,3 @@ async fn greet(
     let first = frames.next(if is_long { ADMIN_BYTES_MAX } else { HELLO_BYTES_MAX }).await?;
     Ok((frames, first))
 }
-
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{
-    LatestConnections as Current, PeerPortContext as PeerPort, RefusalLogThrottles as Refusals,
-};

@@ -148,10 +148,6 @@ impl Levels {
     }
 }
 
-// The names under which 0.3.0 exported these.
-#[doc(hidden)]
-pub use self::{RaisedLevel as Raised, UnknownLogNameError as Unknown};
-
 #[cfg(test)]
 mod tests {
     use std::time::Duration;

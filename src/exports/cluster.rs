@@ -1,0 +1,231 @@
+//! The released paths of the core that are about the cluster and its clients.
+
+pub mod admin {
+    pub use packmaster_core::admin::{
+        data_reply, done_reply, history_reply, refusal, rfc3339, status_reply,
+    };
+    pub mod advice {
+        pub use packmaster_core::admin::advice::{
+            Advice, NodeLocation as At, NodeLocation, advice, begin_anew,
+        };
+    }
+    pub mod authority {
+        pub use packmaster_core::admin::authority::{
+            AuthorityStatus, CONFIGURATION, DIRECTORY, lacks_ledger, running_holders,
+        };
+    }
+    pub mod backups {
+        pub use packmaster_core::admin::backups::{ArchiveStatus, Backups};
+    }
+    pub mod certificate {
+        pub use packmaster_core::admin::certificate::{EXPIRES_SOON_DAYS, days_left, expiry_text};
+    }
+    pub mod config {
+        pub use packmaster_core::admin::config::{
+            ConfigListing, ConfigListing as Shown, Setting, readable, show,
+        };
+    }
+    pub mod dispatch {
+        pub use packmaster_core::admin::dispatch::{AdminHandlerKind, handler_of, make_printable};
+    }
+    pub mod durability {
+        pub use packmaster_core::admin::durability::{DurabilityStatus, LossStatus};
+    }
+    pub mod events {
+        pub use packmaster_core::admin::events::{
+            Event, EventDetector, EventDetector as Events, EventKind,
+        };
+    }
+    pub mod generations {
+        pub use packmaster_core::admin::generations::{
+            GenerationFile, GenerationFile as Kept, GenerationListing,
+            GenerationListing as Generations, NodeGenerations, RetainedFiles as HeldBack,
+            RetainedFiles, generations, held_back,
+        };
+    }
+    pub mod glance {
+        pub use packmaster_core::admin::glance::{COLUMNS, headline, recent_latency_ms, row};
+    }
+    pub mod history {
+        pub use packmaster_core::admin::history::{
+            Decision, DecisionNotFoundError, DecisionNotFoundError as NoDecision, History, history,
+            without_pack_id,
+        };
+    }
+    pub mod maintenance {
+        pub use packmaster_core::admin::maintenance::{
+            DueTime as Due, DueTime, MaintenanceStatus, PausedNode,
+            ScheduledPromoteStatus as Scheduled, ScheduledPromoteStatus, clock_time,
+        };
+    }
+    pub mod model {
+        pub use packmaster_core::admin::model::{
+            Addresses, CertificateStatus, CorruptionStatus, CorruptionStatus as RotStatus,
+            DamageExaminationStatus as Content, DamageExaminationStatus, DiskStatus,
+            ElectionPhaseStatus, ElectionPhaseStatus as Phase, GenerationStatus, IfMasterDied, Lag,
+            LastRebase, MissingFilesStatus as FilesStatus, MissingFilesStatus, NEW_DISK,
+            NodeAnomalyStatus as Disbelieved, NodeAnomalyStatus, NodePackProgress,
+            NodePackProgress as PackNode, NodeStatus, PackStatus, PassedOverCandidate as Loser,
+            PassedOverCandidate, PromoteStatus, RebaseMethodStatus, RebaseStatus,
+            RunningRebaseStatus as RebaseNow, RunningRebaseStatus, STARTING, ScrubStatus, Status,
+            SupportedVersions as Formats, SupportedVersions, UnrepairedBlocks as Unrepaired,
+            UnrepairedBlocks, Verdict, VerifiedPosition as Verified, VerifiedPosition,
+        };
+    }
+    pub mod proxies {
+        pub use packmaster_core::admin::proxies::{
+            ProxiesStatus, ProxyCertificate, ProxyStatus, clients,
+        };
+    }
+    pub mod readiness {
+        pub use packmaster_core::admin::readiness::{
+            IsolationReason as Isolation, IsolationReason, Judgement, ReadinessFailure,
+            ReadinessFailure as Unavailable, ReadinessInputs as Readiness, ReadinessInputs,
+            is_master, is_ready, is_slave, is_sound,
+        };
+    }
+    pub mod render {
+        pub use packmaster_core::admin::render::{
+            bytes, check_code, details, explain, generations, history, line, members, milliseconds,
+            pack_line, pack_nodes, pack_nodes_line, plain_table, seconds, short_status, shorten,
+            status,
+        };
+    }
+    pub mod secrets {
+        pub use packmaster_core::admin::secrets::{HOOKS, LEFT_OUT, PUBLIC, public_override};
+    }
+    pub mod shell {
+        pub use packmaster_core::admin::shell::{printable, quoted};
+    }
+    pub mod status {
+        pub use packmaster_core::admin::status::status;
+    }
+    pub mod testing {
+        pub use packmaster_core::admin::testing::view;
+    }
+    pub mod top {
+        pub use packmaster_core::admin::top::{
+            ActivityCounts, ActivityCounts as Counts, COUNT_MS_MAX, NodeActivityReport,
+            NodeActivityReport as NodeTop, ROWS_MAX, TopClient, TopObject, class_of,
+        };
+    }
+    pub mod view {
+        pub use packmaster_core::admin::view::{ClusterView, LastBeat};
+    }
+    pub mod words {
+        pub use packmaster_core::admin::words::{CERTIFICATE_REFUSED, NodeRole};
+    }
+    pub mod wrap {
+        pub use packmaster_core::admin::wrap::{
+            advice, example, indented, labelled, paragraph, split_advice,
+        };
+    }
+}
+
+pub mod control {
+    pub use packmaster_core::control::{
+        ARCHIVE, ARCHIVE_RECIPIENT, ARCHIVE_URL, COMMAND_LEVEL, DecisionKind, ELECTION_REFUSALS,
+        ElectionPhase, ElectionPhase as Phase, GenerationRecord, INSTALL_NEWER, MEMBERS_MAX,
+        Mastership, Member, MemberConfig as Configured, MemberConfig, PROVISIONAL_ID_MIN, Reason,
+        Refusal, Role, Settings, State, StateError, VOTES_MIN, check_name, check_setting, command,
+        disk_of, is_successor,
+    };
+}
+
+pub mod delays {
+    pub use packmaster_core::delays::{
+        ANNOUNCE_US, ARCHIVE_FAILED_MS, ARCHIVER_PATIENCE_MS, ASK_AGAIN_MS, ASK_HOLDER_AGAIN_MS,
+        ASK_OPENING_AGAIN_MS, BEAT_SOON_US, BUILDER_PATIENCE_MS, BUSY_PULSE_EVERY_MS,
+        CAMPAIGN_STEP_MS, COMMIT_INDEX_WAIT_MS, COMPLAIN_EVERY_MS, CONFIRM_COPY_MS,
+        CONFLICT_SHOWN_MS, CONTENTION_MS, CONTROLLER_EVERY_US, CUT_OFF_MS, DAMAGE_RETURNS_MS,
+        DAMAGED_MASTER_PATIENCE_MS, DAMAGED_TAIL_PATIENCE_MS, DISK_STUCK_MS, DRAIN_AGAIN_MS,
+        EXAMINE_AGAIN_MS, EXAMINE_AGAIN_MS_MAX, FENCE_AGAIN_MS, FIRST_ROOT_WAIT_MS,
+        FOLLOW_BATCH_US, FOLLOW_EVERY_US, FORWARD_AGAIN_MS, FOUND_AFTER_MS, FREE_SPACE_EVERY_MS,
+        HANDOVER_PATIENCE_MS, HOLD_COMMITS_AGAIN_MS, HOLD_COMMITS_MS, IDLE_MS, INDEX_EVERY_MS,
+        INDEX_WITHDRAW_AGAIN_MS, INDEX_WITHDRAWN_AFTER_MS, LEAD_FOR_STALE_MS, LEADER_WAIT_MS,
+        LENDER_BUSY_MS, LENDER_PATIENCE_MS, LINK_SILENT_MS, LIST_AGAIN_MS, LIST_PATIENCE_MS,
+        LOAD_AGAIN_MS, LOSS_AGAIN_MS, NAMES_EVERY_MS, NEWCOMER_MS, NODE_AVOIDED_MS, NODE_BETTER_MS,
+        NODE_SILENT_MS, NODE_STUCK_MS, NODE_UNFIT_MS, NOTE_SYNCED_MS, OID_BLOCK_AFTER_MS,
+        OLD_FILES_EVERY_MS, OLDER_EPOCH_MS, OPENING_PATIENCE_MS, PACK_TURN_AGAIN_MS, PING_EVERY_MS,
+        PROBE_PAUSE_MS, PROBE_RETRY_MS, PROCESS_EVERY_MS, PROMPT_MS, PROPOSE_AGAIN_MS,
+        PULSE_EVERY_MS, REBASE_AGAIN_MS, RECOVER_ELECTION_EVERY_MS, REGISTER_MS, REGISTER_MS_MAX,
+        REMEMBERED_CLUSTER_MS, REPAIR_AGAIN_MS, REPAIR_AGAIN_MS_MAX, REPAIR_BEFORE_REPORT_MS,
+        REPAIR_SOON_MS, REPORT_EVERY_MS, REQUEST_FORGOTTEN_MS, RESERVATION_MS, RESERVATION_WAIT_MS,
+        RESTORE_AFTER_MS, RESTORE_AGAIN_MS_MAX, ROOT_HOLDER_SILENT_MS, RetryTimer as Retry,
+        RetryTimer, SAY_AGAIN_MS, SCHEDULE_MISSED_MS, SCRUB_AGAIN_MS, SLAVE_STALLED_MS,
+        SOURCE_PATIENCE_MS, SOURCE_PATIENCE_MS_MAX, SOURCE_PROBE_AGAIN_MS, SOURCE_REFUSED_MS,
+        SOURCE_REFUSED_MS_MAX, STALL_MS, STALL_MS_MAX, STARVING_MS, STOP_PATIENCE_MS, STRAY_MS,
+        SWITCH_MS, SWITCH_PATIENCE_MS, TAIL_FETCH_PATIENCE_MS, VIEW_VALID_MS, VOTER_AGAIN_MS,
+        WRITING_MS, YIELD_AGAIN_MS,
+    };
+}
+
+pub mod durus {
+    pub use packmaster_core::durus::{
+        BLOCK_OIDS_MAX, COMMAND_MAX, CloseReason, INVALIDATIONS_AT_ONCE, LARGE_COMMIT_BYTES,
+        LimitUnit, LimitUnit as Unit, Limits, ListenerPolicy as Access, ListenerPolicy,
+        TRANSACTION_BYTES_MOST, WAIT_MAX,
+    };
+    pub mod wire {
+        pub use packmaster_core::durus::wire::{
+            Command, INVALID, KEY_ERROR, OKAY, PROTOCOL_VERSION, RECORD_HEADER_BYTES, invalid_oids,
+            more_oids, new_oids, put_record_header, split_records, take_command, take_commit_data,
+        };
+    }
+}
+
+pub mod milestones {
+    pub use packmaster_core::milestones::{
+        ConflictCause as Conflict, ConflictCause, DecisionMilestone as Decided, DecisionMilestone,
+        DurusCommandKind as Command, DurusCommandKind, Milestone, WholeFilePassKind as Pass,
+        WholeFilePassKind, listen, take, watch_passes,
+    };
+}
+
+pub mod mutants {
+    pub use packmaster_core::mutants::{Mutant, broken, with};
+}
+
+pub mod raft {
+    pub use packmaster_core::raft::{
+        BUSY, Driver, OpenedLogContent, OpenedLogContent as Recovered, RaftLog, RaftLogError,
+        asks_for_vote,
+    };
+    pub mod convert {
+        pub use packmaster_core::raft::convert::{
+            MessageError, conf_state, message_from_raft, message_to_raft, plain_members,
+        };
+    }
+}
+
+pub mod recorder {
+    pub use packmaster_core::recorder::{
+        Outcome, Recorder, Recording, RecordingHeader as Head, RecordingHeader, ReplayError,
+        Replayed, StepDescription as Shown, StepDescription, describe_task, file, recorded,
+    };
+}
+
+pub mod replication {
+    pub mod quorum {
+        pub use packmaster_core::replication::quorum::{DURABILITIES, Durability, majority};
+    }
+    pub mod transfer {
+        pub use packmaster_core::replication::transfer::{
+            TransferSettings as Pacing, TransferSettings,
+        };
+    }
+    pub mod wire {
+        pub use packmaster_core::replication::wire::Position;
+    }
+}
+
+pub mod types {
+    pub use packmaster_core::types::{
+        BlockRoot, BootId, Chain, CommitId, ConnId, Epoch, Generation, LinkId, NodeId, Now, Oid,
+        PackId, Seq, Tip, bytes_text, parse_bytes,
+    };
+}
+
+pub mod work {
+    pub use packmaster_core::work::{StepCostCounters, StepCostCounters as Work, take};
+}
