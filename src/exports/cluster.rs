@@ -183,7 +183,9 @@ pub mod milestones {
 }
 
 pub mod mutants {
-    pub use packmaster_core::mutants::{Mutant, broken, with};
+    #[cfg(debug_assertions)]
+    pub use packmaster_core::mutants::with;
+    pub use packmaster_core::mutants::{Mutant, broken};
 }
 
 pub mod raft {
