@@ -74,7 +74,7 @@ fn status_in_the_directory_of_a_silent_node_is_not_about_a_proxy() {
     let proxy = hosts.start(0, &format!("{line} --listen 127.0.0.1:2999"));
     proxy.wait_for_text("Ready: ");
     first.stop();
-    let shown = hosts.refuses(0, "cd site.packmaster && packmaster status", "does not run");
+    let shown = hosts.refuses(0, "packmaster status", "does not run");
     assert!(!shown.contains("proxy"), "{shown}");
 }
 
