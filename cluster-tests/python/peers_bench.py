@@ -168,7 +168,7 @@ def main(cleanup):
     initdb = shutil.which("initdb") or max(Path("/usr/lib/postgresql").glob("*/bin/initdb"), default=None)
     if initdb:
         servers["RelStorage"] = options.first_port + 1
-        start_postgresql(cleanup, Path(initdb).parent, directory, servers["RelStorage"])
+        start_postgresql(cleanup, Path(initdb).resolve().parent, directory, servers["RelStorage"])
     clients = {server: start_clients(server, address) for server, address in servers.items()}
     rows = []
     for workload, count in [("read", 1), ("read", CLIENTS), ("write", 1), ("write", CLIENTS)]:
