@@ -9,6 +9,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use slog::{Drain, KV, Level, Logger, OwnedKVList, Record, Serializer, o};
 
+/// For [`Trace::said`]: a commit was refused because it stores or refers to an object that a pack has removed.
+pub(crate) const REFUSED_FOR_PACK: &str = "refused for a removed object";
+
 /// Maximum number of lines that are kept.
 const KEPT: usize = 20_000;
 /// Maximum number of headlines that are kept.
@@ -148,6 +151,9 @@ impl Drain for TraceLogDrain {
         let _ = values.serialize(record, &mut pairs);
         let level = record.level().as_short_str();
         self.0.line(format_args!("    {level} {message}{}", pairs.0));
+        if message == "conflict" && pairs.0.contains("that a pack removed") {
+            *self.0.lock().said.entry(REFUSED_FOR_PACK.to_owned()).or_default() += 1;
+        }
         if record.level().is_at_least(Level::Info) {
             *self.0.lock().said.entry(message).or_default() += 1;
         }

@@ -410,10 +410,12 @@ impl World {
         self.check_recovers_as_said();
         self.rot_everywhere();
         self.last_late_beats();
+        // A dangling reference must be refused, although stock Durus would store it.
+        let needless =
+            self.book.refused.saturating_sub(self.trace.said(crate::trace::REFUSED_FOR_PACK));
         assert!(
-            !self.options.is_exact || self.book.refused == 0,
-            "violated OnlyNodeIsExact: {} commits were refused",
-            self.book.refused
+            !self.options.is_exact || needless == 0,
+            "violated OnlyNodeIsExact: {needless} commits were refused"
         );
         self.last_starving();
         self.last_filling();

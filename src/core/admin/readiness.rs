@@ -100,17 +100,19 @@ pub(super) fn readiness(view: &ClusterView) -> ReadinessInputs {
 fn is_opening(view: &ClusterView) -> bool {
     let state = &view.state;
     let mut of_epoch = state.history.iter().rev().take_while(|entry| entry.epoch == state.epoch);
-    !state.opened
+    // Raft may report the opening before the master's next heartbeat does.
+    let master = view.mastership().and_then(|elected| view.fresh_beat(NodeId(elected.master)));
+    let is_unreported = master.is_some_and(|beat| !beat.open);
+    (!state.opened || is_unreported)
         && state.generations.last().is_some_and(|current| current.cut_seq > 0)
         && of_epoch.any(|entry| DecisionKind::of(&entry.what) == DecisionKind::Generation)
 }
 
 /// The present time by the clock of the Raft leader, if that is another node and has reported it.
 fn leader_wall_us(view: &ClusterView) -> Option<u64> {
-    let report = view.beat(view.raft_leader?)?.report();
-    let age_us = view.now_wall_us.saturating_sub(report.received_wall_us);
-    (report.wall_us != 0 && report.received_wall_us != 0)
-        .then(|| report.wall_us.saturating_add(age_us))
+    let heard = view.heard.get(&view.raft_leader?)?;
+    let reported_us = heard.beat.report().wall_us;
+    (reported_us != 0).then(|| reported_us.saturating_add(heard.age_ms.saturating_mul(1000)))
 }
 
 /// After which silence two nodes count as cut off from each other.

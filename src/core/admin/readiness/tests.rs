@@ -80,3 +80,18 @@ fn only_the_election_of_a_pack_is_waited_for() {
     view.now_wall_us = SWITCH_MS * 1000;
     assert!(!is_passing(&view), "the pack is long over");
 }
+
+#[test]
+fn a_switch_is_dated_by_the_leaders_clock_whatever_ours_has_shown() {
+    const HOUR_US: u64 = 3_600_000_000;
+    let mut view = cluster(2);
+    let generation = GenerationRecord { cut_seq: 9, since_wall_us: HOUR_US, ..Default::default() };
+    view.state.generations.push(generation);
+    (view.raft_leader, view.now_wall_us) = (Some(NodeId(2)), 2 * HOUR_US);
+    heard(&mut view, 2).age_ms = 0;
+    let report = heard(&mut view, 2).beat.report_mut();
+    (report.wall_us, report.received_wall_us) = (HOUR_US, 1);
+    assert!(status(&view).readiness.switching);
+    heard(&mut view, 2).age_ms = SWITCH_MS;
+    assert!(!status(&view).readiness.switching);
+}
