@@ -9,6 +9,7 @@ use packmaster_proto::control::NodeSpeed;
 use serde::{Deserialize, Serialize};
 
 use super::health::PeerHealthTable;
+use crate::control::State;
 use crate::delays::{ROUND_TRIP_MS_MAX, SYNC_MS_MAX};
 use crate::mutants::{self, Mutant};
 use crate::replication::quorum::majority;
@@ -16,6 +17,8 @@ use crate::types::{NodeId, Now};
 
 /// The fixed time limits allow for shorter syncs and round trips, so those are not reported.
 const REPORTED_MS_MIN: u64 = 15;
+/// A sync that has taken this long may never end.
+const HANGING_SYNC_MS: u64 = 2 * SYNC_MS_MAX;
 /// An older measurement says nothing about the present.
 const MEASUREMENT_AGE_MS_MAX: u64 = 60_000;
 
@@ -45,6 +48,29 @@ pub struct ClusterSpeed {
 }
 
 impl ClusterSpeed {
+    /// Like `of`, for the voters in `state`. A witness makes no commit faster, so beside one the speed of the working
+    /// data nodes counts too. Otherwise a slow slave would be dropped, and could then not take over.
+    pub fn in_cluster(
+        (me, own): (NodeId, NodeSpeed),
+        state: &State,
+        health: &PeerHealthTable,
+        silence_ms: u64,
+        now: Now,
+    ) -> ClusterSpeed {
+        let mut voters = state.raft_voters();
+        let of_all = ClusterSpeed::of((me, own), &voters, health, silence_ms, now);
+        if !state.may_shrink() {
+            return of_all;
+        }
+        voters.retain(|id| {
+            let speed =
+                if *id == me { Some(own) } else { health.beat(*id).and_then(|beat| beat.speed) };
+            !state.is_witness(*id) && speed.is_none_or(|speed| speed.sync_ms < HANGING_SYNC_MS)
+        });
+        let of_data = ClusterSpeed::of((me, own), &voters, health, silence_ms, now);
+        ClusterSpeed { sync_ms: of_all.sync_ms.max(of_data.sync_ms), ..of_all }
+    }
+
     /// `own` is the speed of this node, `me`. A voter counts as running if its last heartbeat is at most `silence_ms`
     /// old.
     pub fn of(

@@ -43,8 +43,13 @@ impl ControllerView<'_> {
     /// A time limit for one phase of an election or a pack: `fixed_ms`, and the time of its syncs and round trips.
     pub(super) fn phase_limit_ms(&self, fixed_ms: u64) -> u64 {
         let own = (self.me, self.own_heartbeat.speed.unwrap_or_default());
-        let voters = self.state.raft_voters();
-        let speed = ClusterSpeed::of(own, &voters, self.health, self.timing.silence_ms, self.now);
+        let speed = ClusterSpeed::in_cluster(
+            own,
+            self.state,
+            self.health,
+            self.timing.silence_ms,
+            self.now,
+        );
         fixed_ms + speed.ms_for(Steps::PHASE)
     }
 

@@ -128,9 +128,8 @@ impl World {
         }
         let fences = self.fences.len();
         self.assert_commits(writers, &all, slowest);
-        // Beside a witness, a slave that is much slower than its master is dropped, and tried again.
         assert!(
-            self.options.witness || self.fences.len() == fences,
+            self.fences.len() == fences,
             "violated ProgressIsPatience: elections go on with {slowest:?}"
         );
     }

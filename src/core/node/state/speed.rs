@@ -26,6 +26,11 @@ pub fn disk_task_ms(cx: &Context) -> u64 {
 
 fn of_cluster(own: Option<NodeSpeed>, cx: &Context) -> ClusterSpeed {
     let own = (cx.setup.id, own.unwrap_or_default());
-    let voters = cx.control.raft_voters();
-    ClusterSpeed::of(own, &voters, cx.peers.health(), cx.setup.timing.silence_ms, cx.now)
+    ClusterSpeed::in_cluster(
+        own,
+        &cx.control,
+        cx.peers.health(),
+        cx.setup.timing.silence_ms,
+        cx.now,
+    )
 }
