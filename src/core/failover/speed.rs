@@ -3,7 +3,7 @@
 //! Each node measures its syncs and its round trip to the master, and reports both in its heartbeats. A sync that is
 //! still in progress counts with the time that it has taken so far, so a limit grows while a disk that has just become
 //! slow is waited for. A step of an election needs a majority, so the speed of the fastest majority counts: one slow
-//! node of three makes nobody wait for it.
+//! node of three makes nobody wait for it. Beside a witness, a slow data node does count.
 
 use packmaster_proto::control::NodeSpeed;
 use serde::{Deserialize, Serialize};
