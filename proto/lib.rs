@@ -88,6 +88,19 @@ impl From<&str> for control::Quarantine {
     }
 }
 
+impl control::OddityKind {
+    /// `TurnsAway` for each of its causes, and otherwise the kind itself.
+    pub fn category(self) -> Self {
+        match self {
+            Self::IsStarting
+            | Self::RefusesCertificate
+            | Self::RefusesAsExpired
+            | Self::IsRevoked => Self::TurnsAway,
+            other => other,
+        }
+    }
+}
+
 impl control::ControlState {
     /// The planned maintenance, which may be empty.
     pub fn maintenance(&self) -> &control::Maintenance {

@@ -180,6 +180,8 @@ impl PeerClaimCounter {
 /// Something unusual about a peer, to be shown to administrators.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct PeerOddity {
+    /// For `TurnsAway`: the `OddityKind` that names the cause.
+    pub cause: Option<i32>,
     pub text: String,
     pub last: Now,
     /// How often it happened since this process started.
@@ -198,12 +200,13 @@ impl PeerOddityLog {
         /// The same text is logged again after this many milliseconds.
         const AGAIN_MS: u64 = 10_000;
         let text = &text[..text.floor_char_boundary(TEXT_MAX)];
-        let known = self.peers.get(&(from, kind.into()));
+        let cause = (kind.category() == OddityKind::TurnsAway).then_some(kind.into());
+        let key = (from, kind.category().into());
+        let known = self.peers.get(&key);
         let times = known.map_or(0, |oddity| oddity.times) + 1;
         let news =
             known.is_none_or(|oddity| oddity.text != text || now.since_ms(oddity.last) >= AGAIN_MS);
-        self.peers
-            .insert((from, kind.into()), PeerOddity { text: text.to_string(), last: now, times });
+        self.peers.insert(key, PeerOddity { cause, text: text.to_string(), last: now, times });
         news
     }
 

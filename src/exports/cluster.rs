@@ -49,8 +49,8 @@ pub mod admin {
     pub mod history {
         pub use packmaster_core::admin::history::{
             Decision, DecisionNotFoundError, DecisionNotFoundError as NoDecision, History, history,
-            without_pack_id,
         };
+        pub use packmaster_core::admin::sentences::without_pack_id;
     }
     pub mod maintenance {
         pub use packmaster_core::admin::maintenance::{
@@ -113,7 +113,8 @@ pub mod admin {
         pub use packmaster_core::admin::view::{ClusterView, LastBeat};
     }
     pub mod words {
-        pub use packmaster_core::admin::words::{CERTIFICATE_REFUSED, NodeRole};
+        pub use packmaster_core::admin::sentences::CERTIFICATE_REFUSED;
+        pub use packmaster_core::admin::words::NodeRole;
     }
     pub mod wrap {
         pub use packmaster_core::admin::wrap::{

@@ -27,13 +27,18 @@ const GREETING_MAX: Duration = Duration::from_secs(2);
 const HEAD_START: Duration = Duration::from_millis(250);
 
 /// Why a node cannot be asked.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum GreetingError {
     /// Nothing accepts a connection.
+    #[error("{0}")]
     Unreachable(String),
-    /// Something has accepted the connection, but TLS or the exchange of hellos has failed, or the node is starting.
+    /// Something has accepted the connection, but TLS or the exchange of hellos has failed.
+    #[error("{0}")]
     Failed(String),
+    #[error("{0}")]
+    Starting(String),
     /// The node runs, but accepts no requests from this client.
+    #[error("{0}")]
     TurnedAway(String),
 }
 
@@ -41,7 +46,7 @@ impl GreetingError {
     fn of(refusal: &Hello) -> GreetingError {
         let why = shell::printable(&refusal.refused);
         if refusal.is_starting {
-            GreetingError::Failed(why)
+            GreetingError::Starting(why)
         } else {
             GreetingError::TurnedAway(why)
         }
@@ -59,6 +64,7 @@ pub(super) struct GreetingRace<'a> {
     deadline: Instant,
     /// The first node that has turned this client away, and why.
     pub(super) turned_away: Option<(String, String)>,
+    pub(super) has_met_starting_node: bool,
 }
 
 impl<'a> GreetingRace<'a> {
@@ -67,8 +73,15 @@ impl<'a> GreetingRace<'a> {
         let (later, first): (Vec<_>, Vec<_>) =
             client.nodes.iter().cloned().partition(|node| slow.contains(node));
         let waiting = first.into_iter().chain(later).collect();
-        let (under_way, ends, turned_away) = (Vec::new(), mpsc::channel(), None);
-        GreetingRace { client, waiting, under_way, ends, deadline, turned_away }
+        GreetingRace {
+            client,
+            waiting,
+            under_way: Vec::new(),
+            ends: mpsc::channel(),
+            deadline,
+            turned_away: None,
+            has_met_starting_node: false,
+        }
     }
 
     /// The next node that answers; None after the last. Failures are added to `troubles`.
@@ -102,11 +115,12 @@ impl<'a> GreetingRace<'a> {
                     lock(&self.client.slow).extend(overtaken);
                     return Some((node, stream));
                 }
-                Err(GreetingError::Unreachable(why) | GreetingError::Failed(why)) => {
-                    troubles.push(format!("{node}: {why}"));
-                }
                 Err(GreetingError::TurnedAway(why)) => {
                     self.turned_away.get_or_insert((node, why));
+                }
+                Err(error) => {
+                    self.has_met_starting_node |= matches!(error, GreetingError::Starting(_));
+                    troubles.push(format!("{node}: {error}"));
                 }
             }
         }

@@ -11,10 +11,10 @@ pub(crate) mod here;
 pub(crate) mod nearest;
 mod other_port;
 pub(crate) mod process;
-mod refusal_code;
 pub(crate) mod units;
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -25,8 +25,9 @@ pub(crate) use frame::{receive, receive_next, send};
 use greeting::GreetingRace;
 pub(crate) use greeting::{GreetingError, greet, hello};
 use packmaster_core::admin::history::History;
-use packmaster_core::admin::model::{STARTING, Status};
+use packmaster_core::admin::model::Status;
 use packmaster_core::admin::problems::DISK_SLOW;
+use packmaster_core::admin::sentences::refusal_code;
 use packmaster_core::admin::words::NodeRole;
 use packmaster_core::delays::SYNC_MS_MAX;
 use packmaster_proto::admin;
@@ -35,7 +36,6 @@ use packmaster_proto::admin::{AdminReply, AdminRequest, Outcome, RefusalCode};
 use packmaster_server::security::{Credentials, Stream};
 use packmaster_server::system::lock;
 use packmaster_server::telemetry::parse_status;
-pub(crate) use refusal_code::refusal_code;
 use serde::de::DeserializeOwned;
 
 /// When one node has sent its status, the others have this much more time to send theirs.
@@ -66,6 +66,8 @@ pub struct Client {
     relay: Option<String>,
     /// Nodes that answered the greeting later than a node that was greeted after them.
     slow: Arc<Mutex<BTreeSet<String>>>,
+    /// The newest request has failed, and a node has answered that it is starting.
+    has_met_starting_node: Arc<AtomicBool>,
 }
 
 /// Why there is no status from an address.
@@ -88,9 +90,16 @@ enum RequestFailure {
 impl Client {
     /// `nodes` are peer addresses, HOST:PORT. `timeout` is for one request with all its attempts.
     pub fn new(nodes: Vec<String>, timeout: Duration) -> Client {
-        let (asked_by, credentials) = (whoami(), Credentials::default());
-        let (others_max, slow) = (OTHERS_MAX, Arc::default());
-        Client { nodes, timeout, others_max, asked_by, credentials, relay: None, slow }
+        Client {
+            nodes,
+            timeout,
+            others_max: OTHERS_MAX,
+            asked_by: whoami(),
+            credentials: Credentials::default(),
+            relay: None,
+            slow: Arc::default(),
+            has_met_starting_node: Arc::default(),
+        }
     }
 
     pub fn with(self, credentials: Credentials) -> Client {
@@ -135,6 +144,10 @@ impl Client {
         Client { timeout: self.timeout.min(limit), ..self.clone() }
     }
 
+    pub(super) fn has_met_starting_node(&self) -> bool {
+        self.has_met_starting_node.load(Ordering::Relaxed)
+    }
+
     pub(super) fn has_one_node(&self) -> bool {
         self.nodes.len() == 1
     }
@@ -150,7 +163,7 @@ impl Client {
 
     /// Sends a request that changes something, to one node only. A missing answer is an unknown outcome.
     pub fn change(&self, verb: Verb) -> Result<AdminReply, Failure> {
-        self.ask_patiently(verb, true)
+        accepted(self.ask_patiently(verb, true)?)
     }
 
     /// Like `change`, but a node's refusal is returned as its reply.
@@ -160,6 +173,11 @@ impl Client {
 
     /// Sends a request that changes nothing.
     pub fn look(&self, verb: Verb) -> Result<AdminReply, Failure> {
+        accepted(self.try_look(verb)?)
+    }
+
+    /// Like `look`, but a node's refusal is returned as its reply.
+    pub(super) fn try_look(&self, verb: Verb) -> Result<AdminReply, Failure> {
         self.ask_patiently(verb, false)
     }
 
@@ -169,7 +187,7 @@ impl Client {
         loop {
             let reply = self.reply_to(verb.clone(), changes)?;
             if refusal_code(&reply) != RefusalCode::Election || Instant::now() >= deadline {
-                return accepted(reply);
+                return Ok(reply);
             }
             thread::sleep(ELECTION_POLL);
         }
@@ -191,9 +209,7 @@ impl Client {
         let deadline = Instant::now() + self.timeout;
         let stream = self.greet(node, deadline).map_err(|error| match error {
             GreetingError::Unreachable(why) => StatusRequestError::Absent(why),
-            GreetingError::Failed(why) | GreetingError::TurnedAway(why) => {
-                StatusRequestError::Running(why)
-            }
+            other => StatusRequestError::Running(other.to_string()),
         })?;
         let reply = self.ask_one(stream, Verb::Status(admin::Status {}), false, deadline);
         let reply =
@@ -306,7 +322,8 @@ impl Client {
                 "no node answered ({told})\nTry a longer --timeout, and see the nodes' logs."
             )));
         }
-        if troubles.iter().any(|why| why.contains(STARTING)) {
+        self.has_met_starting_node.store(greeted.has_met_starting_node, Ordering::Relaxed);
+        if greeted.has_met_starting_node {
             return Err(Failure::Unreachable(format!(
                 "no node is up yet ({told})\nAsk again in a moment."
             )));
@@ -331,11 +348,8 @@ impl Client {
             ));
         };
         let lost = |why: &dyn std::fmt::Display| Failure::Unreachable(format!("{node}: {why}"));
-        let mut stream = self.greet(node, Instant::now() + self.timeout).map_err(
-            |(GreetingError::Unreachable(why)
-             | GreetingError::Failed(why)
-             | GreetingError::TurnedAway(why))| lost(&why),
-        )?;
+        let mut stream =
+            self.greet(node, Instant::now() + self.timeout).map_err(|error| lost(&error))?;
         let request = AdminRequest {
             id: 1,
             asked_by: self.asked_by.clone(),

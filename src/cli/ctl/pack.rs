@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use indicatif::ProgressBar;
-use packmaster_core::admin::history::without_pack_id;
 use packmaster_core::admin::model::{PackStatus, Status};
 use packmaster_core::admin::render;
 use packmaster_core::admin::render::{bytes, milliseconds};
+use packmaster_core::admin::sentences::{pack_step_durations, without_pack_id};
 use packmaster_core::control::{AUTOMATIC, DecisionKind};
 use packmaster_proto::admin;
 use packmaster_proto::admin::PackVerb;
@@ -210,7 +210,7 @@ fn how_it_went(client: &Client) -> Option<String> {
     let history = client.history(0).ok()?;
     let newest =
         history.decisions.iter().rfind(|decision| decision.kind() == DecisionKind::Generation)?;
-    newest.why.split_once(": ").map(|(_, how)| how.to_owned())
+    pack_step_durations(&newest.why).map(str::to_owned)
 }
 
 fn generation(status: &Status) -> u64 {

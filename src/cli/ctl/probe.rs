@@ -3,7 +3,7 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use packmaster_core::admin::model::{STARTING, Status};
+use packmaster_core::admin::model::Status;
 use packmaster_core::admin::readiness::{Judgement, is_master, is_ready, is_slave, is_sound};
 use packmaster_core::delays::{CUT_OFF_MS, SWITCH_PATIENCE_MS};
 use packmaster_server::telemetry::http::{ASK_AGAIN, NoStatus};
@@ -54,7 +54,9 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     };
     match answer {
         // The HTTP pages of a starting node answer 503.
-        Err(Failure::Unreachable(why)) if why.contains(STARTING) => Ok(yes_or_no(None, false, why)),
+        Err(Failure::Unreachable(why)) if client.has_met_starting_node() => {
+            Ok(yes_or_no(None, false, why))
+        }
         answer => answer,
     }
 }

@@ -5,6 +5,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use packmaster_core::admin::model::{NodeStatus, Status};
+use packmaster_core::admin::sentences::recording_id;
 use packmaster_core::admin::shell::quoted;
 use packmaster_proto::admin::Record;
 use packmaster_proto::admin::admin_request::Verb;
@@ -71,7 +72,7 @@ pub(super) fn fetch(node: &Client) -> Result<Vec<u8>, Failure> {
             return Ok(packmaster_core::recorder::file(&[file.into()]));
         }
         file.extend_from_slice(&reply.data);
-        recording = reply.message;
+        recording = recording_id(reply);
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::model::{NodeStatus, Status, Verdict};
 use super::render::{milliseconds, seconds};
+use super::sentences::advised_host;
 use super::shell::printable;
 use super::summary::{is_alone, is_majority_damaged, learners_apart};
 use super::words::NodeRole;
@@ -39,8 +40,7 @@ pub fn headline(status: &Status, width: usize) -> String {
                 " The reason is below."
             };
     };
-    let host = why.strip_prefix("on ").and_then(|rest| rest.split_once(": "));
-    let place = host.map_or(String::new(), |(host, _)| format!(" on {host}"));
+    let place = advised_host(why).map_or(String::new(), |host| format!(" on {host}"));
     let line = printable(&format!("{verdict} {verb}{place}: {command}"));
     if line.chars().count() <= width { line } else { verdict + " See `next` below." }
 }

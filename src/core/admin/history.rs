@@ -125,11 +125,6 @@ fn tell(state: &ControlState, decision: &control::Decision) -> Decision {
     }
 }
 
-/// The reason of a decision `pack cancel`, without the id that only means something in the history.
-pub fn without_pack_id(why: &str) -> &str {
-    why.rsplit_once(" (pack ").map_or(why, |(why, _)| why)
-}
-
 #[cfg(test)]
 mod tests {
     use packmaster_proto::control::Member;

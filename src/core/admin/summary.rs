@@ -14,22 +14,11 @@ use crate::policy::patience;
 use crate::replication::quorum::Durability;
 use crate::types::NodeId;
 
-const SAFE_ON_ALL: &str = "Data is safe: every acknowledged commit is on every voter.";
-const SAFE_ON_MAJORITY: &str = "Data is safe: every acknowledged commit is on a majority.";
+pub(super) const SAFE_ON_ALL: &str = "Data is safe: every acknowledged commit is on every voter.";
+pub(super) const SAFE_ON_MAJORITY: &str =
+    "Data is safe: every acknowledged commit is on a majority.";
 /// The summary names a node that has been missing a commit for this long. That is more than two of the slowest syncs.
 const CATCHING_UP_FROM_S: f64 = 5.0;
-
-/// The summary without the verdict and without "data is safe", for use below a headline that says both.
-pub(super) fn after_headline(summary: &str) -> String {
-    summary
-        .replacen("Healthy: ", "", 1)
-        .replacen("Degraded: ", "", 1)
-        .replacen("Unavailable, commits", "Commits", 1)
-        .replacen("Unavailable, new", "New", 1)
-        .replacen("Unavailable: the", "The", 1)
-        .replacen(&format!(" {SAFE_ON_ALL}"), "", 1)
-        .replacen(&format!(" {SAFE_ON_MAJORITY}"), "", 1)
-}
 
 /// Whether the data is safe and how many more failures the cluster survives, in one line.
 pub(super) fn summary(view: &ClusterView, status: &Status) -> String {

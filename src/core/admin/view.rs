@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use packmaster_proto::control::{Beat, CertificateReport, ControlState, Elect, Imported, Member};
 
+use super::model::NodeAnomalyStatus;
+use super::sentences;
 use crate::control::Role;
 use crate::mutants::{self, Mutant};
 use crate::policy::commit_space;
@@ -12,6 +14,7 @@ use crate::policy::links::MemberConnectivity;
 use crate::policy::{eligible, patience, quorums};
 use crate::replication::quorum::Durability;
 use crate::types::{Chain, Generation, NodeId};
+use packmaster_proto::control::{Disbelief, OddityKind};
 
 /// Everything that a status is made of: plain data, filled in by the core.
 #[derive(Clone, Debug, Default)]
@@ -166,9 +169,22 @@ impl ClusterView {
 
     /// Whether a new process of the member answers that it is starting.
     pub(super) fn is_starting(&self, id: NodeId) -> bool {
-        let mut told = self.beat(self.own).into_iter().flat_map(|beat| &beat.report().disbeliefs);
-        self.refused.contains(&id)
-            && told.any(|told| told.node == id.0 && told.what == super::model::STARTING)
+        let cause = self.turn_away_report(self.own, id).map(sentences::turn_away_cause);
+        self.refused.contains(&id) && cause == Some(OddityKind::IsStarting)
+    }
+
+    /// Why the member `id` refuses the connections of the node that has made this report.
+    pub(super) fn turn_away_cause(&self, id: NodeId, report: &NodeAnomalyStatus) -> OddityKind {
+        let reporter = self.state.members.iter().find(|member| member.name == report.seen_by);
+        match reporter.and_then(|reporter| self.turn_away_report(NodeId(reporter.id), id)) {
+            Some(report) => sentences::turn_away_cause(report),
+            None => sentences::turn_away_cause_in(&report.what),
+        }
+    }
+
+    fn turn_away_report(&self, reporter: NodeId, about: NodeId) -> Option<&Disbelief> {
+        let mut reports = self.beat(reporter)?.report().disbeliefs.iter();
+        reports.find(|report| report.node == about.0 && report.kind() == OddityKind::TurnsAway)
     }
 
     /// Whether the process at this member's address seems to belong to another database, since it has another CA. With

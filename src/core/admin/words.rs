@@ -6,15 +6,6 @@ use super::model::{NEW_DISK, NodeAnomalyStatus, NodePackProgress, NodeStatus, St
 use crate::control::PackObstacle;
 use crate::replication::quorum::Durability;
 
-/// How a node's report begins if the other side has aborted the TLS handshake. Nodes of other versions look for it.
-#[doc(hidden)]
-pub const CERTIFICATE_REFUSED: &str = "it refuses this side's certificate";
-/// What follows `CERTIFICATE_REFUSED` if the certificate is not valid by the other side's clock.
-#[doc(hidden)]
-pub const REFUSED_AS_EXPIRED: &str = ", which has expired";
-/// How a node's report ends if it has aborted the TLS handshake itself. Nodes of other versions look for it.
-pub(super) const CERTIFICATE_REVOKED: &str = "its certificate was revoked";
-
 /// What a member does at present.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeRole {
@@ -58,8 +49,12 @@ pub(super) fn oddity_name(kind: OddityKind) -> &'static str {
         OddityKind::Stranger => "stranger",
         OddityKind::Configuration => "configuration",
         OddityKind::Unprotected => "unprotected",
-        OddityKind::TurnsAway => "turns away",
         OddityKind::OtherAuthority => "other authority",
+        OddityKind::TurnsAway
+        | OddityKind::IsStarting
+        | OddityKind::RefusesCertificate
+        | OddityKind::RefusesAsExpired
+        | OddityKind::IsRevoked => "turns away",
     }
 }
 
@@ -81,6 +76,11 @@ impl NodeStatus {
             NEW_DISK => "has a new disk; needs `ctl member replace`",
             other => other,
         }
+    }
+
+    /// Whether the node is the Raft leader.
+    pub fn is_raft_leader(&self) -> bool {
+        self.raft == "leader"
     }
 
     /// Whether the node has this role.
@@ -108,6 +108,11 @@ impl NodeAnomalyStatus {
 }
 
 impl NodePackProgress {
+    /// The phase without the reason that may follow it.
+    pub fn phase_name(&self) -> &str {
+        PackObstacle::phase_name(&self.phase)
+    }
+
     /// Whether the pack has failed on this node.
     pub(super) fn has_failed(&self) -> bool {
         matches!(PackObstacle::in_phase(&self.phase), Some(PackObstacle::Failed(_)))

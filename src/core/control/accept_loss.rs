@@ -13,6 +13,7 @@ use packmaster_proto::control as pb;
 use super::DecisionKind;
 use super::apply::{CommandResult, HistoryDetails, refuse_if};
 use super::member_set::because;
+use super::refusal::Remedy;
 use super::rescue::disk_of;
 use super::state::{Role, State};
 use crate::replication::quorum::majority;
@@ -35,12 +36,11 @@ impl State {
         })?;
         let remain = self.raft_voters.iter().filter(|id| **id == node || self.is_witness(**id));
         let may_lead = member.role == Role::Voter && member.may_be_master && !self.is_leaving(node);
-        refuse_if(!may_lead || remain.count() < majority(self.raft_voters.len()), || {
-            format!(
-                "{name} must be a voter that may be master, and must form a majority with the witnesses. Otherwise see \
-                 `packmaster ctl rescue show --help`"
-            )
-        })?;
+        if !may_lead || remain.count() < majority(self.raft_voters.len()) {
+            return Remedy::Rescue.refuse(format!(
+                "{name} must be a voter that may be master, and must form a majority with the witnesses"
+            ));
+        }
         let why = because(&format!("commits that {name} lacks are discarded"), &accepted.reason);
         let fence = pb::FenceCommand {
             epoch: self.epoch.0 + 1,

@@ -1,5 +1,5 @@
 //! Applies commands. Each handler first checks everything and then changes the state. Its error is the reason for the
-//! refusal, as a sentence for readers of the history.
+//! refusal.
 
 use packmaster_proto::control as pb;
 use packmaster_proto::control::command::Kind;
@@ -9,7 +9,7 @@ use super::DecisionKind;
 use super::codec::{get_fencing, get_mastership};
 use super::levels::level_of;
 use super::packs::how_it_went;
-use super::refusal::Refusal;
+use super::refusal::{CommandRefusal, Refusal, Remedy};
 use super::state::{
     ElectionPhase, GENERATIONS_MAX, GenerationRecord, HISTORY_MAX, HistoryEntry, LastPackEnd,
     Mastership, Reason, Role, State,
@@ -31,15 +31,20 @@ pub(super) const NUMBER_MAX: u64 = 1 << 62;
 /// `asked_by` of decisions that no person asked for. For a pack, the cause follows it.
 pub const AUTOMATIC: &str = "automatic";
 
+/// Whether the cluster itself has requested a decision, and not a person.
+pub fn is_automatic(asked_by: &str) -> bool {
+    asked_by.split(", ").next() == Some(AUTOMATIC)
+}
+
 /// What a committed command has done to the state. The same on every node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ApplyOutcome {
     Changed,
     /// The state is unchanged.
-    Refused(Refusal),
+    Refused(CommandRefusal),
 }
 
-pub(super) type CommandResult = Result<(), Refusal>;
+pub(super) type CommandResult = Result<(), CommandRefusal>;
 
 /// A command that the node `by` proposes, decided on a state of epoch `on_epoch`.
 pub fn command(on_epoch: Epoch, at_wall_us: u64, by: NodeId, kind: Kind) -> pb::Command {
@@ -57,7 +62,7 @@ pub(super) struct HistoryDetails<'a> {
     pub(super) clients_waited_us: u64,
 }
 
-pub(super) fn refuse_if(refused: bool, why: impl FnOnce() -> String) -> CommandResult {
+pub(super) fn refuse_if(refused: bool, why: impl FnOnce() -> String) -> Result<(), Refusal> {
     if refused { Err(Refusal(why())) } else { Ok(()) }
 }
 
@@ -165,7 +170,7 @@ impl State {
         }
     }
 
-    pub(super) fn known(&self, node: NodeId) -> CommandResult {
+    pub(super) fn known(&self, node: NodeId) -> Result<(), Refusal> {
         let unknown = !self.members.contains_key(&node);
         refuse_if(unknown, || format!("node {node} is not a member"))
     }
@@ -330,7 +335,8 @@ impl State {
                 "only {:?} reported their positions, which is less than half of {voters:?}",
                 elected.reported
             )
-        })
+        })?;
+        Ok(())
     }
 
     /// Checks that this generation may be elected. Returns whether it is a new one.
@@ -476,18 +482,17 @@ impl State {
             |id: &NodeId| self.members[id].role == Role::Voter && !self.settled_voters.contains(id);
         let lacks_copies =
             self.may_shrink() && (!self.is_open() || self.raft_voters.iter().any(is_dropped));
-        refuse_if(
-            lacks_copies && name == settings::DURABILITY && value.as_deref() == Some("all"),
-            || {
-                "commits would not wait for a voter that was dropped: try again when `packmaster ctl status` reports \
-                 healthy".into()
-            },
-        )?;
+        if lacks_copies && name == settings::DURABILITY && value.as_deref() == Some("all") {
+            return Remedy::WaitUntilHealthy
+                .refuse("commits would not wait for a voter that was dropped");
+        }
         let before = self.settings.get(name).cloned();
         refuse_if(value == before, || format!("{name} is {} already", shown(&value)))?;
         let (after, changed) = (*after, self.setting_changed(name));
         let stale = after != changed && !mutants::broken(Mutant::LateSettingTaken);
-        refuse_if(stale, || changed_since(name, after, changed, "config show"))?;
+        if stale {
+            return Remedy::RecheckSettings.refuse(changed_since(name, after, changed));
+        }
         let why = format!("{name} = {}, was {}", shown(&value), shown(&before));
         match value {
             Some(value) => self.settings.insert(name.clone(), value),
@@ -508,11 +513,10 @@ impl State {
     }
 }
 
-/// The refusal of a change that was decided before another change was applied, with what to do.
-pub(super) fn changed_since(what: &str, after: u64, changed: u64, see: &str) -> String {
+/// The reason to refuse a change that was decided before another change was applied.
+pub(super) fn changed_since(what: &str, after: u64, changed: u64) -> String {
     format!(
-        "{what}: changed by another request in the meantime (at Raft index {changed}, known was {after}): look at \
-         `packmaster ctl {see}`, and repeat the change if it is still wanted"
+        "{what}: changed by another request in the meantime (at Raft index {changed}, known was {after})"
     )
 }
 

@@ -13,6 +13,7 @@ use packmaster_proto::control as pb;
 use super::DecisionKind;
 use super::apply::{AUTOMATIC, CommandResult, HistoryDetails, changed_since, clip, refuse_if};
 use super::member_set::because;
+use super::refusal::Remedy;
 use super::state::{Role, State};
 use crate::mutants::{self, Mutant};
 use crate::types::NodeId;
@@ -68,7 +69,7 @@ impl State {
         node: Option<NodeId>,
         present: Option<u64>,
         pause: &pb::Pause,
-    ) -> Result<Option<u64>, super::Refusal> {
+    ) -> Result<Option<u64>, super::CommandRefusal> {
         let wanted = pause.paused.then_some(pause.until_wall_us);
         let (kind, already) = if pause.paused {
             (DecisionKind::Pause, "automatic elections are paused already")
@@ -105,20 +106,13 @@ impl State {
         })?;
         let (kind, why) = if drain.drained {
             let has_other = self.members.keys().any(|id| *id != node && self.is_promotable(*id));
-            refuse_if(!has_other, || {
-                format!(
-                    "without {name} no node would be left to be master: end another drain with `packmaster ctl drain \
-                     NODE --undo`, or add a member"
-                )
-            })?;
-            refuse_if(
-                self.maintenance.promote.as_ref().is_some_and(|promote| promote.target == node.0),
-                || {
-                    format!(
-                        "a promote of {name} is scheduled: run `packmaster ctl promote {name} --cancel` first"
-                    )
-                },
-            )?;
+            if !has_other {
+                let reason = format!("without {name} no node would be left to be master");
+                return Remedy::EndAnotherDrain.refuse(reason);
+            }
+            if self.maintenance.promote.as_ref().is_some_and(|promote| promote.target == node.0) {
+                return self.refuse_for_scheduled_promote(node);
+            }
             self.maintenance.drained.insert(node.0, clip(&drain.asked_by));
             (DecisionKind::Drain, format!("{name} gives up mastership and clients"))
         } else {
@@ -157,20 +151,14 @@ impl State {
             return Ok(());
         }
         if let Some(other) = &self.maintenance.promote {
-            let name = self.name_of(NodeId(other.target));
-            return Err(format!(
-                "a promote of {name} is scheduled: run `packmaster ctl promote {name} --cancel` \
-                first"
-            )
-            .into());
+            return self.refuse_for_scheduled_promote(NodeId(other.target));
         }
         let node = NodeId(target);
-        refuse_if(!self.is_promotable(node), || {
-            format!(
-                "{} is drained, or may not be master by its role or settings: see `packmaster ctl status`",
-                self.name_of(node)
-            )
-        })?;
+        if !self.is_promotable(node) {
+            let name = self.name_of(node);
+            let reason = format!("{name} is drained, or may not be master by its role or settings");
+            return Remedy::CheckStatus.refuse(reason);
+        }
         let when = match at_wall_us {
             0 => "when no client commits".into(),
             _ => format!("in {}", span(at, at_wall_us)),
@@ -196,7 +184,7 @@ impl State {
     pub(super) fn take_scheduled(&mut self, id: u64) -> CommandResult {
         let is_gone =
             id != 0 && self.maintenance.promote.take_if(|promote| promote.id == id).is_none();
-        refuse_if(is_gone, || "this promote is no longer scheduled".into())
+        if is_gone { Err("this promote is no longer scheduled".into()) } else { Ok(()) }
     }
 
     fn is_promotable(&self, node: NodeId) -> bool {
@@ -209,7 +197,20 @@ impl State {
     fn is_last_arrangement(&self, after: u64) -> CommandResult {
         let changed = self.pause_changed;
         let stale = after != changed && !mutants::broken(Mutant::LateSettingTaken);
-        refuse_if(stale, || changed_since("the planned work", after, changed, "status"))
+        if stale {
+            return Remedy::RecheckPlannedWork.refuse(changed_since(
+                "the planned work",
+                after,
+                changed,
+            ));
+        }
+        Ok(())
+    }
+
+    fn refuse_for_scheduled_promote(&self, target: NodeId) -> CommandResult {
+        let name = self.name_of(target);
+        Remedy::CancelPromoteOf(name.to_string())
+            .refuse(format!("a promote of {name} is scheduled"))
     }
 
     fn arranged(&mut self, at: u64, about: HistoryDetails<'_>) {

@@ -31,6 +31,7 @@ use super::DecisionKind;
 use super::apply::{AUTOMATIC, CommandResult, HistoryDetails, NUMBER_MAX, clip, refuse_if};
 use super::codec::get_member;
 use super::member_set::because;
+use super::refusal::Remedy;
 use super::state::{Role, State};
 use crate::types::NodeId;
 
@@ -104,11 +105,11 @@ impl State {
         refuse_if(owner.is_some(), || {
             format!("that disk belongs to {} already", owner.map_or("", |owner| &owner.name))
         })?;
-        refuse_if(self.members[&node].disk_uuid != Some(was), || {
-            format!(
-                "the disk of {name} was replaced by another request in the meantime: see `packmaster ctl history`"
-            )
-        })?;
+        if self.members[&node].disk_uuid != Some(was) {
+            let reason =
+                format!("the disk of {name} was replaced by another request in the meantime");
+            return Remedy::CheckHistory.refuse(reason);
+        }
         self.replace_disk(node, uuid);
         let why = format!("{name} has a new disk; its old disk no longer counts");
         let why = because(&why, &replaced.reason);
@@ -124,12 +125,13 @@ impl State {
 
     pub(super) fn is_last_change(&self, after: u64) -> CommandResult {
         let changed = self.members_changed;
-        refuse_if(after != changed, || {
-            format!(
+        if after != changed {
+            return Remedy::RecheckMembers.refuse(format!(
                 "the members were changed by another request in the meantime (at Raft index {changed}, known was \
-                 {after}): look at `packmaster ctl member list`, and repeat the change if it is still wanted"
-            )
-        })
+                 {after})"
+            ));
+        }
+        Ok(())
     }
 
     pub(super) fn on_member_added(&mut self, at: u64, added: &pb::MemberAdded) -> CommandResult {

@@ -66,7 +66,7 @@ mod restores;
 pub(crate) mod settings;
 mod state;
 
-pub use apply::{AUTOMATIC, command};
+pub use apply::{AUTOMATIC, command, is_automatic};
 pub(crate) use apply::{ApplyOutcome, COMMAND_FORMAT, EPOCH_MAX};
 pub use codec::StateError;
 pub use decision_kind::DecisionKind;
@@ -77,6 +77,7 @@ pub(crate) use members::name_of_leaver;
 pub use members::{MEMBERS_MAX, PROVISIONAL_ID_MIN};
 pub(crate) use pack_obstacle::PackObstacle;
 pub(crate) use proxies::PROXIES_MAX;
+pub(crate) use refusal::{CommandRefusal, Remedy};
 pub use refusal::{ELECTION_REFUSALS, Refusal};
 pub(crate) use refusal::{NO_MASTER, NO_SUCCESSOR, TOO_FEW_IN_SYNC};
 pub use rescue::{disk_of, is_successor};

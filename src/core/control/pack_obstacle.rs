@@ -1,5 +1,5 @@
-//! Why a node cannot build the base of a pack. A heartbeat has one text for the pack's phase, and older versions read
-//! it, so an obstacle travels in that text.
+//! Why a node cannot build the base of a pack. In heartbeats and in the status, a phase has the form `CODE` or
+//! `CODE: SENTENCE`. This file decodes that form.
 
 use std::fmt;
 
@@ -19,6 +19,10 @@ impl<'a> PackObstacle<'a> {
             ("lacks", why) => Some(PackObstacle::LacksState(why)),
             _ => None,
         }
+    }
+
+    pub(crate) fn phase_name(phase: &str) -> &str {
+        phase.split_once(": ").map_or(phase, |(code, _)| code)
     }
 
     pub(crate) fn why(self) -> &'a str {

@@ -5,7 +5,7 @@ use packmaster_proto::control as pb;
 use super::DecisionKind;
 use super::apply::{AUTOMATIC, CommandResult, HistoryDetails, NUMBER_MAX, clip, refuse_if};
 use super::codec::{get_build, get_chain, get_seal};
-use super::refusal::{NO_MASTER, Refusal};
+use super::refusal::{NO_MASTER, Refusal, Remedy};
 use super::state::{LastPackEnd, OutvotedBuild, Pack, PackToRestart, State, VOTES_MIN};
 use crate::mutants::{self, Mutant};
 use crate::types::bytes_text;
@@ -50,12 +50,12 @@ impl State {
         }
         let (after, changed) = (start.after, self.packs_changed);
         let stale = after != changed && !mutants::broken(Mutant::LateStartTaken);
-        refuse_if(stale, || {
-            format!(
+        if stale {
+            return Remedy::RequestPackAgain.refuse(format!(
                 "another pack was started, ended or cancelled since this one was asked for (at Raft index {changed}, \
-                 known was {after}): see `packmaster ctl history`, and ask again if a pack is still wanted"
-            )
-        })?;
+                 known was {after})"
+            ));
+        }
         let current = self.generation().expect("a master is open").number;
         let generation = Generation(start.generation);
         let follows = generation == current.next();
@@ -244,12 +244,11 @@ impl State {
             .filter(|_| next == Some(cancel.generation))
             .ok_or_else(|| format!("no pack to generation {} is in progress", cancel.generation))?;
         let other = present != id && !mutants::broken(Mutant::LateCancelTaken);
-        refuse_if(other, || {
-            format!(
-                "the request was to cancel pack {id}, but pack {present} is in progress now: see `packmaster ctl \
-                 history`, and cancel again if you mean that one"
-            )
-        })?;
+        if other {
+            return Remedy::CancelPackAgain.refuse(format!(
+                "the request was to cancel pack {id}, but pack {present} is in progress now"
+            ));
+        }
         self.pack = None;
         self.pack_again = None;
         self.packs_changed = self.applied;

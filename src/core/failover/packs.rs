@@ -18,7 +18,7 @@ use packmaster_proto::control::{Beat, DamageContent, PackCancel, PackProgress, P
 use serde::{Deserialize, Serialize};
 
 use super::controller::{Controller, ControllerAction, ControllerView, name};
-use crate::control::{AUTOMATIC, PackObstacle};
+use crate::control::{AUTOMATIC, PackObstacle, is_automatic};
 use crate::control::{
     ElectionPhase, LastPackEnd, Member, NO_MASTER, Pack, Refusal, Role, Settings, TOO_FEW_IN_SYNC,
 };
@@ -341,7 +341,7 @@ impl Controller {
         out: &mut Vec<ControllerAction>,
     ) {
         let hours = Settings::of(view.state).hours;
-        let out_of_hours = asked_by.starts_with(AUTOMATIC) && !hours.contain(view.now.wall_us);
+        let out_of_hours = is_automatic(asked_by) && !hours.contain(view.now.wall_us);
         let out_of_hours = out_of_hours && !self.is_urgent(view);
         if self.has_settled(view) && !out_of_hours && preflight(view).is_ok() {
             self.start_pack(view, asked_by.to_owned(), out);

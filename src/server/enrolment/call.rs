@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use packmaster_core::admin::sentences::is_node_starting;
 use packmaster_core::admin::shell::printable;
 use packmaster_core::delays::SYNC_MS_MAX;
 use packmaster_proto::admin::ADMIN_BYTES_MAX;
@@ -30,6 +31,8 @@ pub(crate) enum CallError {
     /// The node has not answered. It may have carried the request out, or may still do so.
     #[error("{0}")]
     Unanswered(String),
+    #[error("{0}")]
+    Starting(String),
     /// One side does not trust the CA of the other.
     #[error("{0}")]
     OtherAuthority(String),
@@ -42,7 +45,7 @@ pub(crate) type CallResult<T> = std::result::Result<T, CallError>;
 impl From<CallError> for EnrolmentError {
     fn from(error: CallError) -> EnrolmentError {
         match error {
-            CallError::Unanswered(why) => EnrolmentError::NotNow(why),
+            CallError::Unanswered(why) | CallError::Starting(why) => EnrolmentError::NotNow(why),
             CallError::OtherAuthority(why) => EnrolmentError::Refused(why),
             CallError::Other(error) => error,
         }
@@ -96,6 +99,8 @@ fn send(
     let why = printable(&reply.refused);
     Err(if reply.is_unknown {
         CallError::Unanswered(why)
+    } else if is_node_starting(&reply) {
+        CallError::Starting(why)
     } else if reply.may_pass {
         EnrolmentError::NotNow(why).into()
     } else {

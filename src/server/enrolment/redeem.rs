@@ -5,13 +5,12 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use data_encoding::HEXLOWER;
-use packmaster_core::admin::model::STARTING;
 use packmaster_core::admin::shell::quoted;
 use packmaster_core::datadir::rescue::known_state;
 use packmaster_proto::entry::request::Kind;
 use packmaster_proto::entry::{Redeem, Reply, Token};
 
-use super::call::call;
+use super::call::{CallError, call};
 use super::home::{EnrolmentDirectory, failed};
 use super::ledger::hash;
 use super::token::certified_role;
@@ -134,13 +133,12 @@ fn ask(token: &Token, redeem: Redeem) -> Result<(Reply, IpAddr)> {
         .or_else(|error| refuse(error.to_string()))?;
     let (mut began, mut has_told) = (Instant::now(), false);
     for address in token.addresses.iter().cycle() {
-        let answer =
-            call(address, &tls, Kind::Redeem(redeem.clone())).map_err(EnrolmentError::from);
+        let answer = call(address, &tls, Kind::Redeem(redeem.clone()));
         // A node with a large file takes minutes to start.
-        if matches!(&answer, Err(EnrolmentError::NotNow(why)) if why == STARTING) {
+        if matches!(answer, Err(CallError::Starting(_))) {
             began = Instant::now();
         }
-        match answer {
+        match answer.map_err(EnrolmentError::from) {
             Err(EnrolmentError::NotNow(why)) if began.elapsed() >= PATIENCE => {
                 return Err(EnrolmentError::NotNow(format!(
                     "cannot reach {} ({why}). Check that the node is running and that no firewall blocks this port, \

@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use packmaster_proto::control::OddityKind;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
@@ -39,9 +40,9 @@ pub enum ConnectFailure {
     /// The connection was accepted and then closed without an answer.
     Reset(String),
     /// The peer answers but refuses this connection.
-    TurnedAway(String),
+    TurnedAway(OddityKind, String),
     /// The process that answers has a certificate of a CA that this side does not trust.
-    OtherAuthority(String),
+    OtherAuthority(OddityKind, String),
     /// The connection was accepted, but no usable answer came.
     Unusable(String),
     Other(String),

@@ -159,7 +159,8 @@ impl RecordedCore {
         for part in &self.fetched.1 {
             if offset < part.len() {
                 let data = part.slice(offset..part.len().min(offset + PART_BYTES));
-                return AdminReply { data, ..done_reply(0, self.fetched.0.clone(), Vec::new()) };
+                let id = self.fetched.0.clone();
+                return AdminReply { data, recording: id.clone(), ..done_reply(0, id, Vec::new()) };
             }
             offset -= part.len();
         }

@@ -177,7 +177,12 @@ async fn greet(stream: TcpStream, guard: &TransportSecurity, cluster: &str) -> O
     if socket.is_entry() {
         let mut frames = FrameReader::new(socket);
         frames.next(HELLO_BYTES_MAX).await.ok()??;
-        let reply = Reply { refused: STARTING.to_owned(), may_pass: true, ..Reply::default() };
+        let reply = Reply {
+            refused: STARTING.to_owned(),
+            may_pass: true,
+            is_starting: true,
+            ..Reply::default()
+        };
         return frame::send(frames.stream(), &reply).await.ok();
     }
     let is_stranger = listener::identify(guard, cluster, &socket).is_err();

@@ -139,8 +139,8 @@ impl Dialer {
             ConnectFailure::Starting => LinkDownReason::Unreachable(STARTING.to_owned()),
             ConnectFailure::Other(why) => LinkDownReason::Unreachable(why),
             ConnectFailure::Reset(why)
-            | ConnectFailure::TurnedAway(why)
-            | ConnectFailure::OtherAuthority(why)
+            | ConnectFailure::TurnedAway(_, why)
+            | ConnectFailure::OtherAuthority(_, why)
             | ConnectFailure::Unusable(why) => LinkDownReason::Refused(why),
         })?;
         tune(&stream).map_err(|error| LinkDownReason::Unreachable(error.to_string()))?;

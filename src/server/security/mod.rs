@@ -46,6 +46,7 @@ pub use revoke::{revoke_removed, revoke_replaced};
 pub use tool::{Credentials, Stream, TlsOption};
 pub use words::explain;
 pub(crate) use words::is_of_other_authority;
+pub(crate) use words::turn_away_cause;
 
 /// What is wrong with a certificate, a key or their files. The text says what to do.
 #[derive(Debug, thiserror::Error)]

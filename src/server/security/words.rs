@@ -6,7 +6,8 @@ use rustls::{AlertDescription, CertRevocationListError, CertificateError, Error,
 
 use super::verify::WrongName;
 use packmaster_core::admin::maintenance::clock_time;
-use packmaster_core::admin::words::{CERTIFICATE_REFUSED, REFUSED_AS_EXPIRED};
+use packmaster_core::admin::sentences::{CERTIFICATE_REFUSED, REFUSED_AS_EXPIRED};
+use packmaster_proto::control::OddityKind;
 
 /// Explains the error if it is a TLS error; otherwise None. "It" in the text is the other side.
 pub fn explain(error: &io::Error) -> Option<String> {
@@ -22,6 +23,23 @@ pub(crate) fn is_of_other_authority(error: &io::Error) -> bool {
                 | Error::AlertReceived(AlertDescription::UnknownCA)
         )
     )
+}
+
+/// The cause of a failed handshake, as nodes report it to each other.
+pub(crate) fn turn_away_cause(error: &io::Error) -> OddityKind {
+    use AlertDescription as Alert;
+    match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(Error::AlertReceived(Alert::CertificateExpired)) => OddityKind::RefusesAsExpired,
+        Some(Error::AlertReceived(
+            Alert::UnknownCA
+            | Alert::DecryptError
+            | Alert::CertificateRevoked
+            | Alert::BadCertificate
+            | Alert::CertificateUnknown,
+        )) => OddityKind::RefusesCertificate,
+        Some(Error::InvalidCertificate(CertificateError::Revoked)) => OddityKind::IsRevoked,
+        _ => OddityKind::TurnsAway,
+    }
 }
 
 pub fn of_tls(error: &Error) -> String {

@@ -6,8 +6,8 @@
 use std::time::{Duration, Instant};
 
 use packmaster_core::admin::model::{NEW_DISK, NodeStatus};
+use packmaster_core::admin::sentences::is_leader_busy;
 use packmaster_core::admin::words::NodeRole;
-use packmaster_core::raft::BUSY;
 use packmaster_proto::admin::admin_request::Verb as Request;
 use packmaster_proto::admin::{AdminReply, TryAgain};
 use packmaster_server::errln;
@@ -41,7 +41,7 @@ pub(super) fn request(
                 // The status is read after the refusal, so the change that caused the refusal may have just ended. A
                 // refusal is final only if the status shows no change twice in a row.
                 let is_calm =
-                    !why.contains(BUSY) && !shows_change(client, &change, may_be_starting);
+                    !is_leader_busy(&why) && !shows_change(client, &change, may_be_starting);
                 !(std::mem::replace(&mut was_calm, is_calm) && is_calm)
             }
         };
@@ -72,6 +72,7 @@ fn shows_change(client: &Client, change: &Request, may_be_starting: bool) -> boo
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
+    use packmaster_core::raft::BUSY;
     use packmaster_proto::admin::{Outcome, RemoveMember};
 
     use super::*;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use packmaster_core::admin::model::{NodeStatus, Status};
 use packmaster_core::admin::rfc3339;
+use packmaster_core::admin::sentences::refusal_code;
 use packmaster_core::admin::shell::{printable, quoted};
 use packmaster_core::admin::words::NodeRole;
 use packmaster_core::replica::Provenance;
@@ -14,16 +15,16 @@ use packmaster_core::shelf::{Moment, Scan};
 use packmaster_core::types::Chain;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::plan_restore::State;
-use packmaster_proto::admin::{ADMIN_BYTES_MAX, ListFiles, PlanRestore, Upload};
+use packmaster_proto::admin::{ADMIN_BYTES_MAX, ListFiles, PlanRestore, RefusalCode, Upload};
 use packmaster_proto::control::RestoreSource;
 use packmaster_server::archive::{PieceSummary, TransactionRef, words};
 use packmaster_server::false_times;
-use packmaster_server::node::admin::restore::plan::{RestorePreview, TOO_OLD};
+use packmaster_server::node::admin::restore::plan::RestorePreview;
 use serde_json::{Value, json};
 
 use super::interrupt::InterruptGuard;
 use super::warnings;
-use crate::client::{Client, Failure, refused};
+use crate::client::{Client, Failure, accepted, refused};
 use crate::ctl::POLL;
 use crate::tools::shelf::past::check_reached;
 use crate::tools::{error_text, open_read_only, progress};
@@ -73,25 +74,50 @@ fn voters(client: &Client, master_first: bool) -> Result<Vec<(String, Client)>, 
     Ok(reached)
 }
 
-pub(in crate::ctl) fn ask(node: &Client, state: State) -> Result<RestorePreview, Failure> {
+/// Why a node has made no plan.
+pub(in crate::ctl) struct NoPlan {
+    failure: Failure,
+    is_state_too_old: bool,
+}
+
+impl From<Failure> for NoPlan {
+    fn from(failure: Failure) -> NoPlan {
+        NoPlan { failure, is_state_too_old: false }
+    }
+}
+
+impl From<NoPlan> for Failure {
+    fn from(no_plan: NoPlan) -> Failure {
+        no_plan.failure
+    }
+}
+
+fn ask(node: &Client, state: State) -> Result<RestorePreview, NoPlan> {
     let asked = PlanRestore { plan: fastrand::u64(1..), state: Some(state) };
     loop {
-        let reply = node.look(Verb::PlanRestore(asked))?;
+        let reply = node.try_look(Verb::PlanRestore(asked))?;
+        let is_state_too_old = refusal_code(&reply) == RefusalCode::StateTooOld;
+        let reply = accepted(reply).map_err(|failure| NoPlan { failure, is_state_too_old })?;
         if !reply.json.is_empty() {
-            return serde_json::from_slice(&reply.json)
-                .map_err(|error| refused(format!("the node's answer cannot be read: {error}")));
+            return serde_json::from_slice(&reply.json).map_err(|error| {
+                refused(format!("the node's answer cannot be read: {error}")).into()
+            });
         }
         std::thread::sleep(POLL / 5);
     }
 }
 
 /// The plan of the first node that has the state.
-pub(in crate::ctl) fn ask_any(client: &Client, state: State) -> Result<RestorePreview, Failure> {
+pub(in crate::ctl) fn ask_any(client: &Client, state: State) -> Result<RestorePreview, NoPlan> {
     let mut causes: Vec<(Vec<String>, String)> = Vec::new();
+    let mut is_state_too_old = false;
     for (name, node) in voters(client, false)? {
         let why = match ask(&node, state) {
             Ok(plan) => return Ok(plan),
-            Err(failure) => failure.to_string(),
+            Err(no_plan) => {
+                is_state_too_old |= no_plan.is_state_too_old;
+                no_plan.failure.to_string()
+            }
         };
         match causes.iter_mut().find(|(_, other)| *other == why) {
             Some((names, _)) => names.push(name),
@@ -99,16 +125,17 @@ pub(in crate::ctl) fn ask_any(client: &Client, state: State) -> Result<RestorePr
         }
     }
     if let [(_, why)] = &causes[..] {
-        return Err(refused(why));
+        return Err(NoPlan { failure: refused(why), is_state_too_old });
     }
     let causes = causes.iter().map(|(names, why)| format!("\n  {}: {why}", names.join(", ")));
-    Err(refused(format!("no node can answer this request:{}", String::from_iter(causes))))
+    let failure = refused(format!("no node can answer this request:{}", String::from_iter(causes)));
+    Err(NoPlan { failure, is_state_too_old })
 }
 
 impl PreparedRestore {
     pub fn in_cluster(client: &Client, state: State) -> Result<PreparedRestore, Failure> {
-        let plan = ask_any(client, state).map_err(|failure| {
-            if !failure.to_string().contains(TOO_OLD) {
+        let plan = ask_any(client, state).map_err(|NoPlan { failure, is_state_too_old }| {
+            if !is_state_too_old {
                 return failure;
             }
             let archive = client.status().ok().and_then(|status| status.backups.archive);

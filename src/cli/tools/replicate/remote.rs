@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes};
 use packmaster_core::admin::model::Status;
+use packmaster_core::admin::sentences::refusal_code;
 use packmaster_core::admin::shell::quoted;
 use packmaster_core::replica::{FileOffer, Provenance, Source, SourceError};
 use packmaster_core::types::Chain;
@@ -126,7 +127,9 @@ impl RemoteSource {
         let lost = |why: String| SourceError::Lost(format!("{address}: {why}"));
         let greeted = client::greet(address, Instant::now() + GREETING_MAX, credentials);
         let (stream, hello) = greeted.map_err(|why| match why {
-            GreetingError::Unreachable(why) | GreetingError::Failed(why) => lost(why),
+            GreetingError::Unreachable(why)
+            | GreetingError::Failed(why)
+            | GreetingError::Starting(why) => lost(why),
             GreetingError::TurnedAway(why) => SourceError::Refused(format!("{address}: {why}")),
         })?;
         Ok(RemoteSource { hello, ..RemoteSource::on(Transport::Node(stream), address) })
@@ -211,7 +214,7 @@ impl RemoteSource {
         if reply.id != id {
             return Err(self.lost("answered a different request"));
         }
-        self.is_role_too_low = client::refusal_code(&reply) == RefusalCode::RoleTooLow;
+        self.is_role_too_low = refusal_code(&reply) == RefusalCode::RoleTooLow;
         match reply.outcome() {
             Outcome::Done => Ok(reply),
             Outcome::Refused => Err(SourceError::Refused(reply.message)),

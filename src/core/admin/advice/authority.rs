@@ -1,5 +1,7 @@
 //! Advice for a cluster with its own certificate authority (CA), whose certificates are not issued by hand.
 
+use packmaster_proto::control::OddityKind;
+
 use super::{Advice, NodeLocation};
 use crate::admin::authority::{
     AuthorityStatus, CLOCKS_APART_S_MIN, clock_readings, differing_clocks, lacks_ledger, report,
@@ -8,7 +10,6 @@ use crate::admin::authority::{
 use crate::admin::maintenance::clock_time;
 use crate::admin::model::{NodeStatus, Status};
 use crate::admin::view::ClusterView;
-use crate::admin::words::{CERTIFICATE_REFUSED, CERTIFICATE_REVOKED, REFUSED_AS_EXPIRED};
 use crate::types::NodeId;
 
 /// Replaces the advice that assumes certificates issued by hand, and adds what only a cluster with its own CA needs.
@@ -88,22 +89,25 @@ fn adapted(view: &ClusterView, status: &Status, advice: Advice) -> Option<Advice
             return None;
         }
         // A node with a revoked certificate no longer gets the revocation list, and only sees that it is refused.
-        Advice::CheckConfiguration { ref why, .. }
-            if let Some((_, reason)) = why.split_once(CERTIFICATE_REFUSED)
+        Advice::CheckConfiguration { at: ref peer, ref why }
+            if let Some(
+                cause @ (OddityKind::RefusesCertificate | OddityKind::RefusesAsExpired),
+            ) = turn_away_cause(view, status, peer)
                 && let Some(own) = status.own().filter(is_enrolled) =>
         {
             if has_expired(own) {
                 return None;
             }
             // Only the other side's clock says that the certificate has expired.
-            if reason.starts_with(REFUSED_AS_EXPIRED) {
+            if cause == OddityKind::RefusesAsExpired {
                 return Some(advice);
             }
-            let at = at(view, own)?;
-            Advice::InviteAgain { at, why: format!("is refused by the others{reason}") }
+            let why = format!("is refused by {} ({why})", peer.name);
+            Advice::InviteAgain { at: at(view, own)?, why }
         }
-        Advice::CheckConfiguration { at, why }
-            if why.ends_with(CERTIFICATE_REVOKED) && enrolled(&at).is_some() =>
+        Advice::CheckConfiguration { at, .. }
+            if turn_away_cause(view, status, &at) == Some(OddityKind::IsRevoked)
+                && enrolled(&at).is_some() =>
         {
             Advice::InviteAgain { at, why: "was revoked".to_owned() }
         }
@@ -115,6 +119,13 @@ fn adapted(view: &ClusterView, status: &Status, advice: Advice) -> Option<Advice
         Advice::AskIt { at } if at.process.is_none() => Advice::Start { at },
         other => other,
     })
+}
+
+/// Why no connection to this silent member succeeds, if a node has reported that.
+fn turn_away_cause(view: &ClusterView, status: &Status, at: &NodeLocation) -> Option<OddityKind> {
+    let node = status.node(&at.name).filter(|node| !node.answering)?;
+    let report = node.disbelieved.iter().find(|report| report.is(OddityKind::TurnsAway))?;
+    Some(view.turn_away_cause(NodeId(node.id), report))
 }
 
 /// Advice for the members that cannot use their copy of the CA key because of its owner or its mode.

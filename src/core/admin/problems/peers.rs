@@ -7,7 +7,7 @@ use packmaster_proto::control::OddityKind;
 use super::{Facts, Finding, read_log};
 use crate::admin::advice::{Advice, TWIN_SEEN_S_MAX, stop_twin};
 use crate::admin::authority;
-use crate::admin::model::{NodeAnomalyStatus, NodeStatus, STARTING, Status};
+use crate::admin::model::{NodeAnomalyStatus, NodeStatus, Status};
 use crate::types::NodeId;
 
 /// For how long an implausible message is listed. The node's row keeps it longer.
@@ -70,7 +70,7 @@ pub(super) fn broken_links(facts: &Facts<'_>) -> Vec<Finding> {
 pub(super) fn refused(facts: &Facts<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (node, report) in newest_reports(facts.status, OddityKind::TurnsAway) {
-        if report.what != STARTING {
+        if facts.view.turn_away_cause(NodeId(node.id), report) != OddityKind::IsStarting {
             let name = &node.name;
             let text = format!("{} cannot connect to {name}: {}.", report.seen_by, report.what);
             let otherwise = read_log(&report.seen_by, "shows why the connection is refused");

@@ -5,8 +5,8 @@ use comfy_table::{Attribute, Cell, Color, ColumnConstraint, Table, TableComponen
 use super::{WIDTH, bytes, plain_table, seconds, shorten};
 use crate::admin::model::{NodePackProgress, NodeStatus, PackStatus, Status, Verdict};
 use crate::admin::problems::Problem;
+use crate::admin::sentences::summary_without_verdict;
 use crate::admin::shell::printable;
-use crate::admin::summary::after_headline;
 use crate::admin::words::NodeRole;
 use crate::admin::{glance, wrap};
 use crate::replication::quorum::Durability;
@@ -46,7 +46,8 @@ fn verdict(status: &Status) -> String {
     if status.verdict == Verdict::Healthy && !status.needs_attention() {
         return summary(status, WIDTH);
     }
-    let summary = wrap::paragraph(&after_headline(status.summary_without_problems()), WIDTH);
+    let summary =
+        wrap::paragraph(&summary_without_verdict(status.summary_without_problems()), WIDTH);
     format!("{}\n{summary}{}\n", glance::headline(status, WIDTH), problems(status, WIDTH))
 }
 

@@ -7,6 +7,7 @@ use packmaster_proto::replication;
 use super::super::legacy::decided_on;
 use super::super::state::Member;
 use super::*;
+use crate::admin::remedies::with_remedy;
 use crate::types::{BlockRoot, BootId, Chain, Generation};
 
 struct Trace {
@@ -71,7 +72,9 @@ impl Trace {
     fn no_on(&mut self, epoch: Epoch, kind: Kind, why: &str) {
         let mut before = self.state.clone();
         match self.apply_on(epoch, kind) {
-            ApplyOutcome::Refused(reason) => assert!(reason.0.contains(why), "{reason}"),
+            ApplyOutcome::Refused(refusal) => {
+                assert!(with_remedy(&refusal).0.contains(why), "{refusal:?}")
+            }
             ApplyOutcome::Changed => panic!("taken, should be refused: {why}"),
         }
         before.applied = self.index;
@@ -83,7 +86,9 @@ impl Trace {
     fn late(&mut self, kind: &Kind, why: &str) {
         let mut before = self.state.clone();
         match self.apply_late(self.state.epoch(), kind.clone()) {
-            ApplyOutcome::Refused(reason) => assert!(reason.0.contains(why), "{reason}"),
+            ApplyOutcome::Refused(refusal) => {
+                assert!(with_remedy(&refusal).0.contains(why), "{refusal:?}")
+            }
             ApplyOutcome::Changed => panic!("taken, should be refused: {why}"),
         }
         before.applied = self.index;
@@ -516,7 +521,9 @@ fn a_disk_is_bound_to_its_node_for_good() {
     trace.no_on(Epoch(1), up(2, 0xbb), "decided in epoch 1");
     for _ in 0..3 {
         let applied = trace.apply_on(Epoch(0), up(1, 0xcc));
-        assert!(matches!(applied, ApplyOutcome::Refused(why) if why.0.contains("another disk")));
+        assert!(
+            matches!(applied, ApplyOutcome::Refused(why) if why.reason.0.contains("another disk"))
+        );
     }
     assert_eq!(trace.history(), ["member up", "member refused"], "once");
     let Kind::MemberUp(mut renamed) = up(2, 0xbb) else { unreachable!() };
@@ -582,9 +589,11 @@ fn history_and_generations_have_limits() {
 fn invalid_bytes_are_refused() {
     let mut state = State::new((1..=3).map(member));
     let refused = state.apply_bytes(4, b"\xff\xff");
-    assert!(matches!(refused, ApplyOutcome::Refused(why) if why.0.contains("not a command")));
+    assert!(
+        matches!(refused, ApplyOutcome::Refused(why) if why.reason.0.contains("not a command"))
+    );
     let empty = state.apply_bytes(5, b"");
-    assert!(matches!(empty, ApplyOutcome::Refused(why) if why.0.contains("unknown kind")));
+    assert!(matches!(empty, ApplyOutcome::Refused(why) if why.reason.0.contains("unknown kind")));
     assert_eq!(state.applied(), 5);
 }
 
@@ -921,3 +930,9 @@ fn a_replaced_disk_is_named_and_only_the_new_one_counts() {
 
 mod maintenance;
 mod member_set;
+
+#[test]
+fn a_user_whose_name_begins_like_automatic_is_a_person() {
+    assert!(is_automatic("automatic") && is_automatic("automatic, the file has doubled"));
+    assert!(!is_automatic("automatic-deploy@web1"));
+}

@@ -12,6 +12,7 @@ use packmaster_proto::control::{AdminForward, AdminForwardReply, Asked, Beat, Co
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
+use crate::admin::remedies::with_remedy;
 use crate::admin::{done_reply, refusal};
 use crate::control::{ApplyOutcome, Refusal};
 use crate::delays::{FORWARD_AGAIN_MS, LEADER_WAIT_MS, REQUEST_FORGOTTEN_MS, RetryTimer};
@@ -299,9 +300,9 @@ impl AdminRequestHandler {
                     open.given = None;
                 }
             }
-            ApplyOutcome::Refused(why) => {
+            ApplyOutcome::Refused(refusal) => {
                 let Some(open) = self.open.get(&asked.number) else { return };
-                let declined = Rejection::by_state(why.clone(), &open.seen, cx);
+                let declined = Rejection::by_state(with_remedy(refusal), &open.seen, cx);
                 self.tell(asked.number, Err(declined), cx);
             }
         }

@@ -108,6 +108,7 @@ fn told_disbeliefs(cx: &Context) -> Vec<Disbelief> {
     let told = shared.map(|(node, kind, claim)| Disbelief {
         node: node.0,
         kind: kind.into(),
+        cause: claim.cause,
         what: claim.text.clone(),
         age_ms: cx.now.since_ms(claim.last),
         times: claim.times,

@@ -3,6 +3,7 @@
 use packmaster_proto::control::command::Kind as CommandKind;
 
 use super::Core;
+use crate::admin::remedies::with_remedy;
 use crate::control::{ApplyOutcome, ElectionPhase, Mastership, State};
 use crate::node::state::{consensus, members, voter};
 use crate::types::Epoch;
@@ -62,7 +63,8 @@ impl Core {
                     _ => {}
                 }
             }
-            ApplyOutcome::Refused(why) => {
+            ApplyOutcome::Refused(refusal) => {
+                let why = with_remedy(&refusal);
                 slog::debug!(self.cx.log, "command refused"; "index" => index, "why" => %why);
                 self.leader.on_state_changed();
             }

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use packmaster_core::admin::{data_reply, done_reply, refusal};
 use packmaster_core::storage::Disk;
 use packmaster_core::storage::task::upload_name;
-use packmaster_proto::admin::{AdminReply, PlanRestore, Upload};
+use packmaster_proto::admin::{AdminReply, PlanRestore, RefusalCode, Upload};
 use tokio::runtime::Handle;
 
 use super::admin_gateway::AdminGateway;
@@ -62,6 +62,10 @@ impl RestoreHandler {
             tokio::task::spawn_blocking(move || {
                 let reply = match plan::make(asked.state, &asker) {
                     Ok(plan) => data_reply(0, &plan),
+                    Err(why) if why.is::<plan::StateTooOld>() => AdminReply {
+                        refusal_code: RefusalCode::StateTooOld.into(),
+                        ..refusal(0, why.to_string())
+                    },
                     Err(why) => refusal(0, why.to_string()),
                 };
                 lock(&handler.plans).last_mut().expect("it was pushed").1 = Some(reply);

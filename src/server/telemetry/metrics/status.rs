@@ -4,6 +4,7 @@ use packmaster_core::admin::model::{
     NodeAnomalyStatus, NodePackProgress, NodeStatus, RebaseStatus, Status, Verdict,
 };
 use packmaster_core::admin::words::NodeRole;
+use packmaster_proto::control::OddityKind;
 
 use packmaster_core::admin::backups::Backups;
 
@@ -41,8 +42,9 @@ pub fn put(status: &Status, out: &mut Exposition) {
     let proxies =
         certificates.iter().map(|certificate| (&certificate.name, certificate.expires_seconds));
     let disbelieved = |node: &NodeStatus| -> u64 {
-        let is_own =
-            |case: &&NodeAnomalyStatus| case.kind == "number" && case.seen_by == status.answered_by;
+        let is_own = |case: &&NodeAnomalyStatus| {
+            case.is(OddityKind::Number) && case.seen_by == status.answered_by
+        };
         node.disbelieved.iter().filter(is_own).map(|case| case.times).sum()
     };
     metrics! { out;
@@ -90,8 +92,7 @@ fn backups(backups: &Backups, out: &mut Exposition) {
 
 /// The pack in progress, with the phase of each node.
 fn packing(nodes: &[NodePackProgress], out: &mut Exposition) {
-    let phases =
-        || nodes.iter().map(|node| (node, node.phase.split(':').next().unwrap_or_default()));
+    let phases = || nodes.iter().map(|node| (node, node.phase_name()));
     metrics! { out;
         "pack_done_bytes", "Bytes read and written in this phase of the pack.",
             for (node, phase) in phases() => {"node": &node.name, "phase": phase} node.done_bytes;
@@ -150,7 +151,7 @@ fn node(status: &Status, own: &NodeStatus, out: &mut Exposition) {
     let NodeStatus { lag, disk, rot, files, .. } = own;
     metrics! { out;
         "is_master", "1: this node is the serving master." => status.master.as_ref() == Some(&own.name);
-        "is_raft_leader", "1: this node leads Raft." => own.raft == "leader";
+        "is_raft_leader", "1: this node leads Raft." => own.is_raft_leader();
         "in_step", "1: this node is the serving master or is in sync with it." => own.in_step;
         "quarantined", "1: the acknowledgements of this node do not count." => own.quarantined.is_some();
         "failing", "1: this node reports a failure, such as a full disk." => own.failing.is_some();

@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use packmaster_core::admin::history::{Decision, History};
 use packmaster_core::admin::render::milliseconds;
-use packmaster_core::control::{AUTOMATIC, DecisionKind};
+use packmaster_core::control::{AUTOMATIC, DecisionKind, is_automatic};
 
 use super::{clock, parse_time, span};
 
@@ -54,7 +54,7 @@ fn event(first: &Decision, later: &[Decision]) -> Option<Event> {
         }
         DecisionKind::PackStart => {
             // An automatic pack has its cause in `asked_by`.
-            cause = if first.asked_by.starts_with(AUTOMATIC) {
+            cause = if is_automatic(&first.asked_by) {
                 first.asked_by.clone()
             } else {
                 format!("asked for by {}", first.asked_by)

@@ -46,7 +46,8 @@ fn enrol(view: &mut ClusterView, holders: &[u64]) {
 }
 
 fn notice(view: &mut ClusterView, kind: OddityKind, age_ms: u64) {
-    let oddity = Disbelief { node: 1, kind: kind.into(), age_ms, what: "odd".into(), times: 1 };
+    let oddity =
+        Disbelief { node: 1, kind: kind.into(), age_ms, what: "odd".into(), times: 1, cause: None };
     report(view, 3).disbeliefs = vec![oddity];
 }
 

@@ -162,7 +162,7 @@ fn the_state_refuses_an_election_by_too_few() {
     for lives in [0, 7] {
         let refused = apply(&|elect| elect.lives = lives);
         assert!(
-            matches!(&refused, ApplyOutcome::Refused(why) if why.0.contains("less than half")),
+            matches!(&refused, ApplyOutcome::Refused(why) if why.reason.0.contains("less than half")),
             "{refused:?}"
         );
     }

@@ -2,6 +2,7 @@
 
 use packmaster_proto::control::command::Kind as CommandKind;
 
+use crate::admin::remedies::with_remedy;
 use crate::control::{self, ApplyOutcome, Member, Refusal};
 use crate::node::state::Context;
 
@@ -28,6 +29,6 @@ pub(super) fn try_out(
     let command = control::command(state.epoch(), cx.now.wall_us, cx.setup.id, kind);
     match state.apply(state.applied() + 1, &command) {
         ApplyOutcome::Changed => Ok(AdminRequestPlan::Already(what)),
-        ApplyOutcome::Refused(why) => Err(why),
+        ApplyOutcome::Refused(refusal) => Err(with_remedy(&refusal)),
     }
 }

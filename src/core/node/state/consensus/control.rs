@@ -155,11 +155,8 @@ pub fn on_peer_odd(peer: NodeId, kind: OddityKind, what: &str, cx: &mut Context)
             OddityKind::Configuration => {
                 slog::warn!(cx.log, "a member has a different configuration"; "node" => node, "what" => what);
             }
-            // These kinds are logged by the code that detects them.
-            OddityKind::Number
-            | OddityKind::Unprotected
-            | OddityKind::TurnsAway
-            | OddityKind::OtherAuthority => {}
+            // The other kinds are logged by the code that detects them.
+            _ => {}
         }
         cx.heartbeat_soon();
     }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use anyhow::{Context, Result, bail, ensure};
+use packmaster_core::admin::sentences::STATE_TOO_OLD;
 use packmaster_core::admin::top::class_of;
 use packmaster_core::pack::layout::ObjectLocations;
 use packmaster_core::replica::seal_of;
@@ -23,8 +24,13 @@ use crate::node::admin::files::{CommittedDataFiles, CoreClient, DataFile};
 const LISTED_MAX: usize = 1000;
 const CLASSES_MAX: usize = 4;
 
-/// The beginning of the error for a state that is too old for the files. An archive or a backup may still have it.
-pub const TOO_OLD: &str = "the files go back only to";
+/// The requested state is older than the files. An archive or a backup may still have it.
+#[derive(Debug, thiserror::Error)]
+#[error("{STATE_TOO_OLD} {}{}", words::point(*.oldest), if *.has_gap { " without a gap" } else { "" })]
+pub(super) struct StateTooOld {
+    oldest: TransactionRef,
+    has_gap: bool,
+}
 
 /// What a restore would do.
 #[derive(Default, Serialize, Deserialize)]
@@ -210,10 +216,10 @@ fn find(
         return Ok((earlier, later.is_none()));
     }
     let oldest = later.map(|(_, first)| first).unwrap_or_default();
-    let has_older = later.is_some_and(|(file, _)| {
+    let has_gap = later.is_some_and(|(file, _)| {
         files.all.last().is_some_and(|last| last.generation < file.generation)
     });
-    bail!("{TOO_OLD} {}{}", words::point(oldest), if has_older { " without a gap" } else { "" })
+    Err(StateTooOld { oldest, has_gap }.into())
 }
 
 /// For each restore, newest first: its first transaction, and the transaction whose state it restored.

@@ -21,7 +21,7 @@ use crate::net::route::{ConnectFailure, PeerConnector};
 use crate::node::peers::hello::HelloError;
 use crate::node::peers::{agreed, former_members};
 use crate::runtime::backoff::Backoff;
-use crate::security::{HandshakeError, MaybeTlsStream, explain};
+use crate::security::{HandshakeError, MaybeTlsStream, explain, turn_away_cause};
 use crate::system::lock;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
@@ -82,7 +82,7 @@ impl OutboundLinkTask {
             }
             let turned_away = matches!(
                 failure,
-                ConnectFailure::TurnedAway(_) | ConnectFailure::OtherAuthority(_)
+                ConnectFailure::TurnedAway(..) | ConnectFailure::OtherAuthority(..)
             );
             // While the control lane is open, the peer is running, so messages for this lane continue to wait.
             if !(turned_away && self.lane != Lane::Control && self.control_is_open()) {
@@ -100,7 +100,7 @@ impl OutboundLinkTask {
 
     fn on_open(&mut self) {
         self.tell("connected", "");
-        self.is_turned_away("");
+        self.report_turned_away(OddityKind::TurnsAway, "");
         self.report_other_authority(false);
         self.failing = false;
         self.turned_away = None;
@@ -138,28 +138,28 @@ impl OutboundLinkTask {
             ConnectFailure::Refused => "connection refused",
             ConnectFailure::Starting => STARTING,
             ConnectFailure::Reset(why)
-            | ConnectFailure::TurnedAway(why)
-            | ConnectFailure::OtherAuthority(why)
+            | ConnectFailure::TurnedAway(_, why)
+            | ConnectFailure::OtherAuthority(_, why)
             | ConnectFailure::Unusable(why)
             | ConnectFailure::Other(why) => why,
         };
-        self.report_other_authority(matches!(failure, ConnectFailure::OtherAuthority(_)));
+        self.report_other_authority(matches!(failure, ConnectFailure::OtherAuthority(..)));
         match failure {
-            ConnectFailure::TurnedAway(_) | ConnectFailure::OtherAuthority(_) => {
+            ConnectFailure::TurnedAway(cause, _) | ConnectFailure::OtherAuthority(cause, _) => {
                 let (since, told) = self.turned_away.get_or_insert_with(|| (Instant::now(), false));
                 if since.elapsed() >= TURNED_AWAY_LOG_AFTER && !std::mem::replace(told, true) {
                     self.tell("cannot connect", why);
-                    self.is_turned_away(why);
+                    self.report_turned_away(*cause, why);
                 }
             }
             ConnectFailure::Starting => {
                 self.turned_away = Some((Instant::now(), false));
-                self.is_turned_away(STARTING);
+                self.report_turned_away(OddityKind::IsStarting, STARTING);
             }
             _ => {
                 // A refusal by the previous process says nothing about the next process.
                 if refused && self.turned_away.take().is_some() {
-                    self.is_turned_away("");
+                    self.report_turned_away(OddityKind::TurnsAway, "");
                 }
                 if !std::mem::replace(&mut self.failing, true) {
                     self.tell("cannot connect", why);
@@ -174,8 +174,8 @@ impl OutboundLinkTask {
                     Input::PeerDown { peer, refused }
                 }
                 ConnectFailure::Reset(_)
-                | ConnectFailure::TurnedAway(_)
-                | ConnectFailure::OtherAuthority(_)
+                | ConnectFailure::TurnedAway(..)
+                | ConnectFailure::OtherAuthority(..)
                 | ConnectFailure::Unusable(_) => Input::PeerUnusable { peer },
             });
         }
@@ -183,10 +183,9 @@ impl OutboundLinkTask {
 
     /// Reports that the peer refuses this node, with its reason; an empty text means that it has accepted the
     /// connection.
-    fn is_turned_away(&self, why: &str) {
+    fn report_turned_away(&self, kind: OddityKind, why: &str) {
         if self.lane == Lane::Control {
-            let (peer, kind) = (self.peer.id, OddityKind::TurnsAway);
-            self.to_core.put(Input::PeerOdd { peer, kind, what: why.to_owned() });
+            self.to_core.put(Input::PeerOdd { peer: self.peer.id, kind, what: why.to_owned() });
         }
     }
 
@@ -247,7 +246,8 @@ impl OutboundLinkTask {
             self.to_core.put(Input::MembersTold { members, last_node });
         }
         if !hello.refused.is_empty() {
-            return Err(ConnectFailure::TurnedAway(shell::printable(&hello.refused)));
+            let why = shell::printable(&hello.refused);
+            return Err(ConnectFailure::TurnedAway(OddityKind::TurnsAway, why));
         }
         if self.lane == Lane::Control {
             let names = (&*self.me.name, &*self.peer.name);
@@ -276,7 +276,7 @@ impl OutboundLinkTask {
                     Err(ConnectFailure::Reset("it closed the connection without an answer".into()))
                 }
                 Err(frame::FrameError::Io(error)) => match explain(&error) {
-                    Some(why) => Err(ConnectFailure::TurnedAway(why)),
+                    Some(why) => Err(ConnectFailure::TurnedAway(turn_away_cause(&error), why)),
                     None => Err(error.into()),
                 },
                 Err(error) => Err(ConnectFailure::Unusable(error.to_string())),
@@ -293,7 +293,7 @@ impl OutboundLinkTask {
         }
         self.me.check_answer(&hello, &self.peer).map_err(|error| match error {
             HelloError::OtherOrigin | HelloError::Version(_) => {
-                ConnectFailure::TurnedAway(error.to_string())
+                ConnectFailure::TurnedAway(OddityKind::TurnsAway, error.to_string())
             }
             _ => ConnectFailure::Other(error.to_string()),
         })?;
@@ -318,11 +318,14 @@ impl OutboundLinkTask {
         }
         let error = match self.guard.handshake(stream).await {
             Ok(socket) => return Ok(socket),
-            Err(error) if HandshakeError::is_other_authority(&error) => {
-                return Err(ConnectFailure::OtherAuthority(HandshakeError::of(error).to_string()));
-            }
-            Err(error) => HandshakeError::of(error),
+            Err(error) => error,
         };
+        let cause = turn_away_cause(&error);
+        let is_other_authority = HandshakeError::is_other_authority(&error);
+        let error = HandshakeError::of(error);
+        if is_other_authority {
+            return Err(ConnectFailure::OtherAuthority(cause, error.to_string()));
+        }
         // A version without TLS closes the connection without an answer.
         let has_none = matches!(error, HandshakeError::Missing | HandshakeError::Io(_));
         if has_none && !self.guard.is_strict() {
@@ -331,7 +334,7 @@ impl OutboundLinkTask {
         }
         match error {
             HandshakeError::Io(error) => Err(error.into()),
-            other => Err(ConnectFailure::TurnedAway(other.to_string())),
+            other => Err(ConnectFailure::TurnedAway(cause, other.to_string())),
         }
     }
 

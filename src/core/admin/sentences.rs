@@ -1,0 +1,153 @@
+//! The only code that reads sentences.
+//!
+//! Since 0.5.0, a message has a code beside each sentence on which a decision depends. Older nodes send only the
+//! sentence, and older programs search for it, so the words in this file must not change. The history and the status
+//! have released formats, in which some values are a part of a sentence.
+
+use packmaster_proto::admin::{AdminReply, Outcome, RefusalCode};
+use packmaster_proto::control::{Disbelief, OddityKind};
+use packmaster_proto::entry;
+
+use super::model::STARTING;
+use super::summary::{SAFE_ON_ALL, SAFE_ON_MAJORITY};
+use crate::control::ELECTION_REFUSALS;
+use crate::raft::BUSY;
+
+/// How a node's report begins if the other side has aborted the TLS handshake.
+pub const CERTIFICATE_REFUSED: &str = "it refuses this side's certificate";
+/// What follows `CERTIFICATE_REFUSED` if the certificate is not valid by the other side's clock.
+pub const REFUSED_AS_EXPIRED: &str = ", which has expired";
+/// How the refusal of a restore begins if the state is older than the node's files.
+pub const STATE_TOO_OLD: &str = "the files go back only to";
+
+/// Why the request was refused. `RefusalCode::NoCode` if it was not refused.
+pub fn refusal_code(reply: &AdminReply) -> RefusalCode {
+    if reply.outcome() != Outcome::Refused {
+        return RefusalCode::NoCode;
+    }
+    // An older node also drops the code from a reply that it passes on.
+    if reply.refusal_code != 0 {
+        return reply.refusal_code();
+    }
+    let sentence = &reply.message;
+    if ELECTION_REFUSALS.iter().any(|start| sentence.starts_with(start)) {
+        RefusalCode::Election
+    } else if sentence.contains(" has the role ") && sentence.contains(" needs the role ") {
+        RefusalCode::RoleTooLow
+    } else if sentence.starts_with(STATE_TOO_OLD) {
+        RefusalCode::StateTooOld
+    } else {
+        RefusalCode::NoCode
+    }
+}
+
+/// Whether a node of 0.2.0, which sends no `TryAgain`, has refused because another decision is in progress.
+pub fn is_leader_busy(refusal: &str) -> bool {
+    refusal.contains(BUSY)
+}
+
+/// Whether an enrolment request was refused because the node is starting.
+pub fn is_node_starting(reply: &entry::Reply) -> bool {
+    reply.is_starting || reply.refused == STARTING
+}
+
+/// The id of the flight recording of which this reply has a part.
+pub fn recording_id(reply: AdminReply) -> String {
+    if reply.recording.is_empty() { reply.message } else { reply.recording }
+}
+
+/// Why a peer refuses connections, for a report of the kind `TurnsAway`.
+pub(super) fn turn_away_cause(report: &Disbelief) -> OddityKind {
+    match report.cause {
+        Some(_) => report.cause(),
+        None => turn_away_cause_in(&report.what),
+    }
+}
+
+/// Why a peer refuses connections, if only the sentence of the report is known.
+pub(super) fn turn_away_cause_in(sentence: &str) -> OddityKind {
+    match sentence.split_once(CERTIFICATE_REFUSED) {
+        Some((_, reason)) if reason.starts_with(REFUSED_AS_EXPIRED) => OddityKind::RefusesAsExpired,
+        Some(_) => OddityKind::RefusesCertificate,
+        None if sentence == STARTING => OddityKind::IsStarting,
+        None if sentence.ends_with("its certificate was revoked") => OddityKind::IsRevoked,
+        None => OddityKind::TurnsAway,
+    }
+}
+
+/// The reason of a decision `pack cancel`, without the id that only means something in the history.
+pub fn without_pack_id(why: &str) -> &str {
+    why.rsplit_once(" (pack ").map_or(why, |(why, _)| why)
+}
+
+/// The durations in the reason of a decision `generation`, such as "mark 1.2 s, build 8.0 s".
+pub fn pack_step_durations(why: &str) -> Option<&str> {
+    Some(why.split_once(": ")?.1)
+}
+
+/// The host on which to run a command, from the reason in an entry of `next`.
+pub(super) fn advised_host(why: &str) -> Option<&str> {
+    Some(why.strip_prefix("on ")?.split_once(": ")?.0)
+}
+
+/// The summary without the verdict and without "data is safe", for use below a headline that says both.
+pub(super) fn summary_without_verdict(summary: &str) -> String {
+    summary
+        .replacen("Healthy: ", "", 1)
+        .replacen("Degraded: ", "", 1)
+        .replacen("Unavailable, commits", "Commits", 1)
+        .replacen("Unavailable, new", "New", 1)
+        .replacen("Unavailable: the", "The", 1)
+        .replacen(&format!(" {SAFE_ON_ALL}"), "", 1)
+        .replacen(&format!(" {SAFE_ON_MAJORITY}"), "", 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::refusal;
+
+    #[test]
+    fn the_refusals_of_version_0_4_get_their_codes() {
+        for (sentence, code) in [
+            ("no master is serving; see `packmaster ctl status`", RefusalCode::Election),
+            ("too few nodes are in sync: only 1 of 3", RefusalCode::Election),
+            ("no node can take over from n1 now", RefusalCode::Election),
+            (
+                "vera has the role viewer, but backup needs the role operator",
+                RefusalCode::RoleTooLow,
+            ),
+            ("the files go back only to seq 7", RefusalCode::StateTooOld),
+            ("a restore is in progress", RefusalCode::NoCode),
+        ] {
+            assert_eq!(refusal_code(&refusal(1, sentence)), code, "{sentence}");
+        }
+    }
+
+    #[test]
+    fn the_reports_of_version_0_4_get_their_causes() {
+        for (sentence, cause) in [
+            ("it is starting", OddityKind::IsStarting),
+            (
+                "it refuses this side's certificate, which was revoked",
+                OddityKind::RefusesCertificate,
+            ),
+            ("it refuses this side's certificate, which has expired", OddityKind::RefusesAsExpired),
+            ("its certificate was revoked", OddityKind::IsRevoked),
+            ("it has another cluster name", OddityKind::TurnsAway),
+        ] {
+            let report = Disbelief { what: sentence.into(), ..Disbelief::default() };
+            assert_eq!(turn_away_cause(&report), cause, "{sentence}");
+        }
+    }
+
+    #[test]
+    fn a_code_overrides_the_sentence_even_if_it_is_of_a_later_version() {
+        let reply = AdminReply { refusal_code: 99, ..refusal(1, "no master is serving") };
+        assert_eq!(refusal_code(&reply), RefusalCode::NoCode);
+
+        let cause = Some(OddityKind::TurnsAway.into());
+        let report = Disbelief { what: STARTING.into(), cause, ..Disbelief::default() };
+        assert_eq!(turn_away_cause(&report), OddityKind::TurnsAway);
+    }
+}
