@@ -12,7 +12,6 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::mutants::{self, Mutant};
 use crate::replication::quorum::majority;
 use crate::types::{NodeId, Now};
 
@@ -158,7 +157,7 @@ impl ClusterClockEstimator {
         let last = offset(Now { wall_us: last_us, ..now });
         let nearest = candidates().min_by_key(|clock| clock.abs_diff(last));
         self.chosen = agreed.or(self.last_agreed).or(nearest).filter(|clock| !agree(*clock, own));
-        self.chosen.take_if(|_| mutants::broken(Mutant::OwnClockBelieved));
+        self.chosen.take_if(|_| mutant!(OwnClockBelieved));
         self.is_disputed = agreed.is_none() && votes.len() > 1;
         let Some(agreed) = agreed else { return };
         self.last_agreed = Some(agreed);

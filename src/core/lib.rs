@@ -7,6 +7,10 @@
 
 #![warn(missing_docs)]
 
+// First, because the other modules use its macro.
+#[macro_use]
+pub mod mutants;
+
 pub mod admin;
 pub mod clock;
 pub mod control;
@@ -15,7 +19,6 @@ pub mod delays;
 pub mod durus;
 mod failover;
 pub mod milestones;
-pub mod mutants;
 pub mod node;
 pub mod pack;
 pub mod parse;

@@ -1,12 +1,22 @@
 //! Rules that tests can break on purpose.
 //!
 //! A checker that has never found a bug may be unable to find one. So every rule that protects acknowledged data has a
-//! switch at the place where the code follows it: `if mutants::broken(Mutant::X)`. With the switch on, the simulator
-//! must find a violation (`cluster-tests/sim/tests/mutants.rs`).
+//! switch at the place where the code follows it. With the switch on, the simulator must find a violation
+//! (`cluster-tests/sim/tests/mutants.rs`).
+//!
+//! A switch is written `mutant!(Name)`, and a reader can take it for `false`. The correct rule comes first:
+//! `rule || mutant!(Name)`, `rule && !mutant!(Name)`, or `if !mutant!(Name) { correct } else { wrong }`.
 //!
 //! A switch is on only inside `with`, for the calling thread, in a build with debug assertions.
 //! There is no flag, setting or environment variable for it, so a real process cannot break a rule. In
 //! every other build `broken` is constantly false, and the module does not compile otherwise.
+
+/// Whether a test has broken this rule. Always false in a real process.
+macro_rules! mutant {
+    ($name:ident) => {
+        $crate::mutants::broken($crate::mutants::Mutant::$name)
+    };
+}
 
 macro_rules! mutants {
     ($($name:ident: $rule:literal, $source:literal;)*) => {

@@ -14,7 +14,6 @@ use super::view::ClusterView;
 use super::words::NodeRole;
 use crate::control::DecisionKind;
 use crate::delays::{CUT_OFF_MS, SWITCH_MS};
-use crate::mutants::{self, Mutant};
 use crate::types::NodeId;
 
 /// With slow heartbeats, a node is cut off only when this many are missing.
@@ -121,7 +120,7 @@ pub(crate) fn cut_off_ms(beat_ms: u64) -> u64 {
 }
 
 fn isolation(view: &ClusterView) -> Option<IsolationReason> {
-    if mutants::broken(Mutant::CutOffStaysReady) {
+    if mutant!(CutOffStaysReady) {
         return None;
     }
     let master = NodeId(view.mastership().filter(|_| view.state.opened)?.master);

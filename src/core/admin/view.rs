@@ -7,7 +7,6 @@ use packmaster_proto::control::{Beat, CertificateReport, ControlState, Elect, Im
 use super::model::NodeAnomalyStatus;
 use super::sentences;
 use crate::control::Role;
-use crate::mutants::{self, Mutant};
 use crate::policy::commit_space;
 use crate::policy::eligible::{AgreedFile, EligibilityFacts};
 use crate::policy::links::MemberConnectivity;
@@ -108,8 +107,7 @@ impl ClusterView {
     /// The elected master, if the link between it and this node is stalled.
     pub(super) fn stalled_from_master(&self, id: NodeId) -> Option<NodeId> {
         let master = NodeId(self.mastership()?.master);
-        (self.links().is_stalled(master, id) && !mutants::broken(Mutant::StalledStaysInStep))
-            .then_some(master)
+        (self.links().is_stalled(master, id) && !mutant!(StalledStaysInStep)).then_some(master)
     }
 
     /// Whether stalled links keep the elected master from serving.

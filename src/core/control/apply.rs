@@ -15,7 +15,6 @@ use super::state::{
     Mastership, Reason, Role, State,
 };
 use super::{legacy, settings};
-use crate::mutants::{self, Mutant};
 use crate::types::{Epoch, NodeId, Oid, PackId, Seq};
 
 /// Texts in commands are cut to this number of bytes.
@@ -282,7 +281,7 @@ impl State {
         if self.mastership.is_none() {
             self.origin = Some(self.hash_of_disks());
         }
-        if self.mastership.is_none() || mutants::broken(Mutant::SettledAtElection) {
+        if self.mastership.is_none() || mutant!(SettledAtElection) {
             self.settled_voters = mastership.voters.clone();
         }
         self.opened = None;
@@ -329,7 +328,7 @@ impl State {
         let reported = elected.reported.iter().filter(|node| voters.contains(node)).count();
         let alone =
             lives != 0 && lives == before.boot.0 && elected.reported.contains(&before.master);
-        let few = 2 * reported < voters.len() && !mutants::broken(Mutant::FenceWithoutMajority);
+        let few = 2 * reported < voters.len() && !mutant!(FenceWithoutMajority);
         refuse_if(few && !alone, || {
             format!(
                 "only {:?} reported their positions, which is less than half of {voters:?}",
@@ -417,7 +416,7 @@ impl State {
         };
         let node = Some(mastership.master);
         let shrinks = mastership.voters.len() < self.settled_voters.len();
-        if !(shrinks && mutants::broken(Mutant::DroppedStillCounts)) {
+        if !(shrinks && mutant!(DroppedStillCounts)) {
             self.settled_voters = mastership.voters.clone();
         }
         let clients_waited_us = opened.clients_waited_us;
@@ -489,7 +488,7 @@ impl State {
         let before = self.settings.get(name).cloned();
         refuse_if(value == before, || format!("{name} is {} already", shown(&value)))?;
         let (after, changed) = (*after, self.setting_changed(name));
-        let stale = after != changed && !mutants::broken(Mutant::LateSettingTaken);
+        let stale = after != changed && !mutant!(LateSettingTaken);
         if stale {
             return Remedy::RecheckSettings.refuse(changed_since(name, after, changed));
         }

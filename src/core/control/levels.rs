@@ -20,7 +20,6 @@ use packmaster_proto::control::command::Kind;
 use super::State;
 use super::settings::definition;
 use super::state::{Member, Reason};
-use crate::mutants::{self, Mutant};
 use crate::types::NodeId;
 
 /// The highest level that this program knows.
@@ -80,7 +79,7 @@ impl State {
         level: u32,
         known: impl Fn(NodeId) -> Option<u32>,
     ) -> Option<&Member> {
-        if level <= self.command_level || mutants::broken(Mutant::LevelNotAwaited) {
+        if level <= self.command_level || mutant!(LevelNotAwaited) {
             return None;
         }
         self.members().find(|member| known(member.id).is_none_or(|known| known < level))

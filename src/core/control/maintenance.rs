@@ -15,7 +15,6 @@ use super::apply::{AUTOMATIC, CommandResult, HistoryDetails, changed_since, clip
 use super::member_set::because;
 use super::refusal::Remedy;
 use super::state::{Role, State};
-use crate::mutants::{self, Mutant};
 use crate::types::NodeId;
 
 /// The nodes that are paused, drained, or the target of a scheduled promote.
@@ -196,7 +195,7 @@ impl State {
 
     fn is_last_arrangement(&self, after: u64) -> CommandResult {
         let changed = self.pause_changed;
-        let stale = after != changed && !mutants::broken(Mutant::LateSettingTaken);
+        let stale = after != changed && !mutant!(LateSettingTaken);
         if stale {
             return Remedy::RecheckPlannedWork.refuse(changed_since(
                 "the planned work",

@@ -7,7 +7,6 @@ use super::apply::{AUTOMATIC, CommandResult, HistoryDetails, NUMBER_MAX, clip, r
 use super::codec::{get_build, get_chain, get_seal};
 use super::refusal::{NO_MASTER, Refusal, Remedy};
 use super::state::{LastPackEnd, OutvotedBuild, Pack, PackToRestart, State, VOTES_MIN};
-use crate::mutants::{self, Mutant};
 use crate::types::bytes_text;
 use crate::types::{Generation, NodeId, PackId, Seq};
 
@@ -23,7 +22,7 @@ impl State {
 
     /// Any election except the generation switch cancels a pack, since a new master does not know the dead objects.
     pub(super) fn cancel_by_election(&mut self, at: u64) {
-        if mutants::broken(Mutant::PackSurvivesElection) {
+        if mutant!(PackSurvivesElection) {
             return;
         }
         let Some(pack) = self.pack.take() else { return };
@@ -49,7 +48,7 @@ impl State {
             return Err(format!("the pack to generation {} is in progress", pack.generation).into());
         }
         let (after, changed) = (start.after, self.packs_changed);
-        let stale = after != changed && !mutants::broken(Mutant::LateStartTaken);
+        let stale = after != changed && !mutant!(LateStartTaken);
         if stale {
             return Remedy::RequestPackAgain.refuse(format!(
                 "another pack was started, ended or cancelled since this one was asked for (at Raft index {changed}, \
@@ -91,8 +90,7 @@ impl State {
     /// The pack in progress, if it has this identity and belongs to the present epoch.
     fn pack_of(&mut self, id: u64, generation: u64) -> Result<&mut Pack, Refusal> {
         let epoch = self.epoch;
-        let identity_kept = !mutants::broken(Mutant::PackIdentityNotChecked)
-            && !mutants::broken(Mutant::LateSealBuilt);
+        let identity_kept = !mutant!(PackIdentityNotChecked) && !mutant!(LateSealBuilt);
         refuse_if(id == 0 && identity_kept, || "the command does not say which pack".into())?;
         let pack = self.pack.as_mut().filter(|pack| pack.generation.0 == generation);
         let pack =
@@ -102,7 +100,7 @@ impl State {
             format!("the command is for pack {id}, but pack {} is in progress", pack.id)
         })?;
         let started = pack.started_epoch;
-        let other = started != epoch && !mutants::broken(Mutant::PackSurvivesElection);
+        let other = started != epoch && !mutant!(PackSurvivesElection);
         refuse_if(other, || {
             format!("the pack belongs to epoch {started}, but the epoch is {epoch} now")
         })?;
@@ -175,8 +173,7 @@ impl State {
     /// are no longer `ready`.
     fn count_builds(&mut self, at: u64) {
         let Some(pack) = self.pack.as_mut() else { return };
-        if let Some(base) = pack.outvoting().filter(|_| !mutants::broken(Mutant::FirstBaseForGood))
-        {
+        if let Some(base) = pack.outvoting().filter(|_| !mutant!(FirstBaseForGood)) {
             pack.base_hash = Some(base.base_hash);
             pack.base_len = base.base_len;
             pack.block_root = base.block_root;
@@ -243,7 +240,7 @@ impl State {
         let present = present
             .filter(|_| next == Some(cancel.generation))
             .ok_or_else(|| format!("no pack to generation {} is in progress", cancel.generation))?;
-        let other = present != id && !mutants::broken(Mutant::LateCancelTaken);
+        let other = present != id && !mutant!(LateCancelTaken);
         if other {
             return Remedy::CancelPackAgain.refuse(format!(
                 "the request was to cancel pack {id}, but pack {present} is in progress now"

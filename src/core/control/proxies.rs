@@ -8,7 +8,6 @@ use packmaster_proto::control as pb;
 
 use super::apply::{CommandResult, refuse_if};
 use super::state::State;
-use crate::mutants::{self, Mutant};
 use crate::types::BootId;
 
 /// Greatest number of enrolled proxies, including those that have died and are not forgotten yet.
@@ -45,7 +44,7 @@ impl State {
 
     /// Ends all enrollments, because commits that the proxies' clients have seen may be lost.
     pub(super) fn forget_proxies(&mut self) {
-        if !mutants::broken(Mutant::ProxyOutlivesLoss) {
+        if !mutant!(ProxyOutlivesLoss) {
             self.proxies.clear();
         }
     }

@@ -11,7 +11,6 @@ use super::DecisionKind;
 use super::apply::{CommandResult, HistoryDetails, NUMBER_MAX, clip, refuse_if};
 use super::codec::get_chain;
 use super::state::{GENERATIONS_MAX, State};
-use crate::mutants::{self, Mutant};
 use crate::types::{Generation, Seq};
 
 impl State {
@@ -91,7 +90,7 @@ impl State {
                 ..Default::default()
             },
         );
-        if restore.reuses_oids && !mutants::broken(Mutant::ReusedOidsStayConnected) {
+        if restore.reuses_oids && !mutant!(ReusedOidsStayConnected) {
             self.restores.reused_in = restore.generation;
             self.forget_proxies();
         }

@@ -13,7 +13,6 @@ use super::sessions::{CommittedSeqWaiter, Sessions};
 use super::snapshots::Snapshot;
 use super::wire;
 use crate::milestones::{self, DurusCommandKind, Milestone};
-use crate::mutants::{self, Mutant};
 use crate::types::{ConnId, Now, Oid, Seq};
 
 impl Sessions {
@@ -27,7 +26,7 @@ impl Sessions {
         out: &mut Vec<SessionAction>,
     ) {
         match answer {
-            MasterAnswer::Synced(_) if mutants::broken(Mutant::SyncNotAwaited) => {
+            MasterAnswer::Synced(_) if mutant!(SyncNotAwaited) => {
                 self.synced(id, Seq(0), now, view, out);
             }
             MasterAnswer::Synced(seq) => self.synced(id, *seq, now, view, out),

@@ -25,7 +25,6 @@ use serde::{Deserialize, Serialize};
 
 use super::limits::Limits;
 use crate::delays::{RESERVATION_MS, STARVING_MS};
-use crate::mutants::{self, Mutant};
 use crate::types::{Now, Oid};
 
 /// A client starves after this many failures in a row. Fewer are common among equally fast clients, for which
@@ -91,7 +90,7 @@ struct FailureStreak {
 impl StarvationTracker {
     /// Whether the next attempt needs a turn.
     pub fn is_starving(&self) -> bool {
-        if mutants::broken(Mutant::StarvingNotReserved) {
+        if mutant!(StarvingNotReserved) {
             return false;
         }
         let FailureStreak { failures, first, last, .. } = self.streak;
@@ -108,7 +107,7 @@ impl StarvationTracker {
 
     /// How long the turn must last.
     pub fn hold_ms(&self) -> u64 {
-        if mutants::broken(Mutant::ReservationNeverGrows) {
+        if mutant!(ReservationNeverGrows) {
             return RESERVATION_MS;
         }
         self.hold_ms.max(RESERVATION_MS)

@@ -15,7 +15,6 @@ use super::sessions::{CommittedSeqWaiter, Sessions};
 use super::snapshots::Snapshot;
 use super::wire::{self, Command};
 use crate::milestones::{self, ConflictCause, Milestone};
-use crate::mutants::{self, Mutant};
 use crate::types::{CommitId, ConnId, Now, Oid};
 use crate::work;
 
@@ -463,7 +462,7 @@ impl Sessions {
         let session = self.sessions.get_mut(&conn).expect("an open session");
         let base = session.commit_base.take().expect("C was answered");
         let ahead = session.commit_ahead.take();
-        let base = if mutants::broken(Mutant::BaseMoved) { self.log.last() } else { base };
+        let base = if mutant!(BaseMoved) { self.log.last() } else { base };
         session.contention.on_data(now.since_ms(session.commit_told), view.is_only_node());
         let touches = std::mem::take(&mut session.ahead_touches);
         if data.is_empty() {

@@ -27,7 +27,6 @@ use super::close::MalformedCommitError;
 use super::oids::{ExistsFn, OidOwnership, OidPool, SessionKey};
 use super::stateless::is_stateless;
 use crate::milestones::{self, ConflictCause};
-use crate::mutants::{self, Mutant};
 use crate::shelf::{self, ParsedTx, RecordError, ShelfError};
 use crate::types::{CommitId, Oid, Seq};
 use crate::{replay_log, work};
@@ -207,7 +206,7 @@ impl CommitChecker {
         }
         while self.stateless_changes.pop_back_if(|(above, _)| *above > seq).is_some() {}
         while let Some((_, id)) = self.ids_in_order.pop_back_if(|(above, _)| *above > seq) {
-            if !mutants::broken(Mutant::CutIdsKept) {
+            if !mutant!(CutIdsKept) {
                 self.ids.remove(&id);
             }
         }
@@ -277,7 +276,7 @@ impl CommitChecker {
     ) -> Result<CommitVerdict, CommitUndecidedError> {
         let verdict = self.decide(request, context)?;
         if let CommitVerdict::Conflict { .. } = verdict
-            && !mutants::broken(Mutant::ConflictForgotten)
+            && !mutant!(ConflictForgotten)
         {
             self.remember_conflict(request.commit_id);
         }
@@ -302,8 +301,8 @@ impl CommitChecker {
         context: &CommitContext<'_>,
     ) -> Result<CommitVerdict, CommitUndecidedError> {
         let known = self.find(request.commit_id);
-        if let Some(seq) = known.filter(|_| !mutants::broken(Mutant::CommitIdNotChecked)) {
-            let told = seq <= context.acknowledged || mutants::broken(Mutant::ToldWhenInFlight);
+        if let Some(seq) = known.filter(|_| !mutant!(CommitIdNotChecked)) {
+            let told = seq <= context.acknowledged || mutant!(ToldWhenInFlight);
             return Ok(if told {
                 CommitVerdict::AlreadyCommitted(seq)
             } else {
@@ -329,7 +328,7 @@ impl CommitChecker {
             Ok(oids) => oids,
             Err(why) => return Ok(CommitVerdict::Refused(why.to_string())),
         };
-        if base < context.restored && !mutants::broken(Mutant::CommitOverRestore) {
+        if base < context.restored && !mutant!(CommitOverRestore) {
             milestones::conflict(request.commit_id, ConflictCause::Read);
             return Ok(conflict("an earlier state was restored since its base", context.restored));
         }
@@ -377,16 +376,15 @@ impl CommitChecker {
             return Some(conflict(&why, Seq(0)));
         }
         if let Some((seq, oid)) = self.stateless_changes.back().filter(|(seq, _)| *seq > base)
-            && !mutants::broken(Mutant::StatelessNotChecked)
+            && !mutant!(StatelessNotChecked)
         {
             milestones::conflict(request.commit_id, ConflictCause::Read);
             let why = format!("may have used stateless oid {oid}, changed by {seq}, after {base}");
             return Some(conflict(&why, *seq));
         }
         let from = self.first_after(base);
-        let from =
-            if mutants::broken(Mutant::ChangesNotChecked) { self.changes.len() } else { from };
-        let read = request.touched.filter(|_| !mutants::broken(Mutant::ReadsNotChecked));
+        let from = if mutant!(ChangesNotChecked) { self.changes.len() } else { from };
+        let read = request.touched.filter(|_| !mutant!(ReadsNotChecked));
         let mut others = false;
         for (seq, oids) in self.changes.range(from..) {
             others = true;
@@ -439,10 +437,10 @@ fn gone(
     writes: &RoaringTreemap,
     context: &CommitContext<'_>,
 ) -> Result<Vec<Oid>, CommitUndecidedError> {
-    let dead = context.dead.filter(|_| !mutants::broken(Mutant::DeadNotRefused));
+    let dead = context.dead.filter(|_| !mutant!(DeadNotRefused));
     let is_dead = |oid: Oid| dead.is_some_and(|dead| dead.contains(oid.0));
     let (pool, session, exists) = (context.pool, request.session, context.exists);
-    let removed_refused = !mutants::broken(Mutant::RemovedNotRefused);
+    let removed_refused = !mutant!(RemovedNotRefused);
     let mut gone = RoaringTreemap::new();
     for (oid, record) in request.records {
         let surprise = || pool.check(session, *oid, exists) == OidOwnership::Surprise;
@@ -453,7 +451,7 @@ fn gone(
         let refs =
             shelf::refs(record).map_err(|why| CommitUndecidedError::Record { oid: *oid, why })?;
         for to in refs {
-            if is_dead(to) && !mutants::broken(Mutant::DeadReferredTo) {
+            if is_dead(to) && !mutant!(DeadReferredTo) {
                 gone.insert(to.0);
             } else if removed_refused
                 && !writes.contains(to.0)

@@ -17,7 +17,6 @@ use super::sessions::Sessions;
 use super::snapshots::Snapshot;
 use super::still_cached::RemovedOidCacheScan;
 use super::wire;
-use crate::mutants::{self, Mutant};
 use crate::types::{CommitId, ConnId, Generation, Now, Oid, Seq};
 
 /// Greatest number of invalid oids that a client is sent in one share of work: 512 KiB. Tests use less.
@@ -39,7 +38,7 @@ impl Sessions {
                 let may_answer = commit.said;
                 session.on_own_commit(conn, &self.log, session.waiting_since);
                 // If the client has gone, the session needs only the outcome, not the permission to answer.
-                if may_answer || session.closed || mutants::broken(Mutant::ShownIsTold) {
+                if may_answer || session.closed || mutant!(ShownIsTold) {
                     self.visible.insert((seq, conn))
                 } else {
                     self.settling.insert((seq, conn))
@@ -170,7 +169,7 @@ impl Sessions {
     }
 
     fn invalidations_at_once(&self) -> usize {
-        if mutants::broken(Mutant::ToldAllAtOnce) { usize::MAX } else { self.invalidations_at_once }
+        if mutant!(ToldAllAtOnce) { usize::MAX } else { self.invalidations_at_once }
     }
 
     /// Sends the next part of the invalid oids. Changes since the first part are reported at the next sync.

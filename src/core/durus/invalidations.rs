@@ -22,7 +22,6 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use super::saved::{SavedChangeLog, SavedInvalidations};
-use crate::mutants::{self, Mutant};
 use crate::types::{ConnId, Generation, Oid, Seq};
 
 /// The shared log is full at this many oids or transactions, and sessions are brought forward. Until they are, it can
@@ -132,7 +131,7 @@ impl ChangeLog {
         let last = self.last;
         assert!(seq == last.next(), "transaction {seq} became visible after {last}");
         self.last = seq;
-        if heard && !oids.is_empty() && !mutants::broken(Mutant::InvalidationLost) {
+        if heard && !oids.is_empty() && !mutant!(InvalidationLost) {
             self.oids += oids.len();
             self.changes.push_back(ChangeLogEntry { seq, owner, oids: oids.into() });
         }
@@ -288,7 +287,7 @@ impl SessionInvalidations {
     }
 
     pub fn save(&mut self, conn: ConnId, log: &ChangeLog) -> SavedInvalidations {
-        if !mutants::broken(Mutant::SavedWithoutChanges) {
+        if !mutant!(SavedWithoutChanges) {
             self.read(conn, log);
         }
         SavedInvalidations {
@@ -432,7 +431,7 @@ impl SessionInvalidations {
     ) -> RoaringTreemap {
         self.read(conn, log);
         for removal in self.removals(log) {
-            if mutants::broken(Mutant::ToldWhatItNeverHad) {
+            if mutant!(ToldWhatItNeverHad) {
                 self.oids |= &removal.oids
             } else {
                 self.oids |= &removal.oids & touched

@@ -14,7 +14,6 @@ use super::session::{
 use super::sessions::Sessions;
 use super::{read_ahead, wire};
 use crate::milestones::{self, ConflictCause};
-use crate::mutants::{self, Mutant};
 use crate::types::{CommitId, ConnId, Now, Oid};
 use crate::work;
 
@@ -46,9 +45,7 @@ impl Sessions {
         let log = &self.log;
         let mut find = |session: &mut Session, oid: Oid, answers: &mut LoadReplyBuffer| {
             let Session { invalid, touched, .. } = session;
-            if invalid.contains(conn, oid, touched, log)
-                && !mutants::broken(Mutant::ChangedIsLoaded)
-            {
+            if invalid.contains(conn, oid, touched, log) && !mutant!(ChangedIsLoaded) {
                 // The version of a snapshot is fetched for `continue_bulk`.
                 return snapshot.map_or(Ok(Err(wire::INVALID)), |_| Err(ReadError::NotCached));
             }
@@ -137,14 +134,14 @@ impl Sessions {
             }
             let Session { invalid, touched, .. } = session;
             let is_changed = invalid.contains(conn, oid, touched, log);
-            if !is_changed || mutants::broken(Mutant::LoadedAsOfLater) {
+            if !is_changed || mutant!(LoadedAsOfLater) {
                 return answers.load(session, oid, view);
             }
             let before = if same_file { view.load_before(oid, as_of)? } else { None };
             let Some(version) = before else { return Ok(Err(wire::INVALID)) };
             // After an idle time, the session keeps only the changes of objects that its client had then.
             session.invalid.add(&[oid]);
-            if mutants::broken(Mutant::EarlierVersionNotTold) {
+            if mutant!(EarlierVersionNotTold) {
                 session.invalid.remove(conn, &RoaringTreemap::from([oid.0]), log);
             }
             Ok(answers.found(session, oid, version))

@@ -26,7 +26,6 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use super::unused_ranges::{OidHoles, UnusedOidRanges};
-use crate::mutants::{self, Mutant};
 use crate::types::{BootId, NodeId, Oid};
 
 /// How many holes are tried for one oid.
@@ -413,10 +412,10 @@ impl OidPool {
     }
 
     fn is_nobodys(&self, oid: Oid, exists: ExistsFn<'_>) -> bool {
-        let owned = self.owners.contains_key(&oid) && !mutants::broken(Mutant::OwnedOidGiven);
-        let used = self.used.contains(oid.0) && !mutants::broken(Mutant::UsedOidGiven);
+        let owned = self.owners.contains_key(&oid) && !mutant!(OwnedOidGiven);
+        let used = self.used.contains(oid.0) && !mutant!(UsedOidGiven);
         let taken = oid == Oid::CHAIN || owned || used;
-        !taken && (!exists(oid) || mutants::broken(Mutant::StoredOidGiven))
+        !taken && (!exists(oid) || mutant!(StoredOidGiven))
     }
 
     /// Classifies `oid` for a commit of this session.

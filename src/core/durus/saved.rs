@@ -14,7 +14,6 @@ use super::session::Session;
 use super::sessions::{CommittedSeqWaiter, Sessions};
 use super::unused::UnusedOids;
 use super::waiting_notice::ClientThread;
-use crate::mutants::{self, Mutant};
 use crate::types::{ConnId, Generation, Now, Seq};
 
 /// All sessions in serialized form, so that another process can continue them.
@@ -130,7 +129,7 @@ impl Sessions {
     /// Loads saved sessions into a new `Sessions` with the same boot id. Each continues with [`Sessions::reopened`].
     pub fn restore(&mut self, saved: SavedSessions) {
         self.log = ChangeLog::restore(saved.log);
-        self.last_id = if mutants::broken(Mutant::CommitIdsBeginAgain) { 0 } else { saved.last_id };
+        self.last_id = if mutant!(CommitIdsBeginAgain) { 0 } else { saved.last_id };
         for stored in saved.sessions {
             let mut session = Session::new(ListenerPolicy::default(), Now::default(), &self.log);
             session.buffer.extend_from_slice(&stored.buffer);

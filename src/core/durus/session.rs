@@ -18,7 +18,6 @@ use super::stateless::is_stateless;
 use super::taking_turns::{AskedTurn, CommandAwaitingTurn};
 use super::unused::UnusedOids;
 use super::waiting_notice::ClientThread;
-use crate::mutants::{self, Mutant};
 use crate::types::{ConnId, Epoch, Generation, Now, Oid, Seq};
 use crate::{milestones, shelf};
 
@@ -284,7 +283,7 @@ impl Session {
 
     /// Records the references in a record that the client loads or stores. `touch` must follow.
     pub fn note_references(&mut self, oid: Oid, record: &[u8]) {
-        if mutants::broken(Mutant::ReferencedNotTold) {
+        if mutant!(ReferencedNotTold) {
             return;
         }
         let own = is_stateless(record).then_some(oid);
@@ -324,7 +323,7 @@ impl Session {
         if !told_ahead.is_empty() {
             self.invalid.remove(conn, &told_ahead, log);
         }
-        if !mutants::broken(Mutant::SnapshotBeforeOwnCommit) {
+        if !mutant!(SnapshotBeforeOwnCommit) {
             self.snapshot = Some(Snapshot { seq: log.last(), taken: now });
         }
     }
@@ -383,7 +382,7 @@ impl Session {
     /// Whether the session must pause until the client has received its answers. `session_bytes_max` must leave space
     /// for one more record.
     pub fn must_drain(&self, limits: &Limits) -> bool {
-        if mutants::broken(Mutant::AnswersPileUp) {
+        if mutant!(AnswersPileUp) {
             return false;
         }
         let held = self.input() + self.unsent + self.known();

@@ -50,7 +50,6 @@ use super::requests::RequestToMaster;
 use super::session::{CommitInFlight, Session, WaitState};
 use super::still_cached::{RemovedOidCacheScan, RemovedOidsStillCached};
 use crate::delays::CONFLICT_SHOWN_MS;
-use crate::mutants::{self, Mutant};
 use crate::types::{BootId, CommitId, ConnId, Generation, Now, Oid, Seq};
 
 /// Who waits for a committed position.
@@ -338,7 +337,7 @@ impl Sessions {
                 Some(WaitState::Prefetch(_)) => Some("a read of this node's disk"),
                 Some(_) => Some("a sync"),
             };
-            if what == Some("a commit") && mutants::broken(Mutant::UnknownSaidAsDone) {
+            if what == Some("a commit") && mutant!(UnknownSaidAsDone) {
                 let bytes = Bytes::from_static(&[super::wire::OKAY]);
                 out.push(SessionAction::Send { conn, bytes });
             }

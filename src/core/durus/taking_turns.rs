@@ -15,7 +15,6 @@ use super::session::{CommandAwaitingSeq, WaitState};
 use super::sessions::Sessions;
 use super::turns::{TurnKind, TurnRequest};
 use crate::delays::{COMMIT_TURN_MS_MAX, RESERVATION_WAIT_MS};
-use crate::mutants::{self, Mutant};
 use crate::types::{ConnId, Now, Oid, Seq};
 
 /// A session waits for a commit turn as long as this many turns may last, and then commits without one.
@@ -48,7 +47,7 @@ impl Sessions {
         self.release_turn(conn, out);
         let session = self.sessions.get_mut(&conn).expect("an open session");
         session.attempts.on_sync(now);
-        let is_strict = session.strict_syncs > 0 && !mutants::broken(Mutant::LocalReadWhenStrict);
+        let is_strict = session.strict_syncs > 0 && !mutant!(LocalReadWhenStrict);
         session.strict_syncs = session.strict_syncs.saturating_sub(1);
         let is_busy_writer = session.recent_writes.on_sync(now);
         if session.attempts.is_starving() {

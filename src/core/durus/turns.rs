@@ -23,7 +23,6 @@ use super::requests::ForwardedCommit;
 use super::stateless::is_stateless;
 use super::waiting_notice::ClientThread;
 use crate::delays::RESERVATION_MS;
-use crate::mutants::{self, Mutant};
 use crate::types::{Now, Oid, Seq};
 
 /// Greatest number of sessions that wait for a turn. Further ones get none, and commit without it.
@@ -258,7 +257,7 @@ impl<A> TurnQueue<A> {
 pub fn allowed_turn_ms(request: &TurnRequest, max_ms: u64) -> Option<u64> {
     // A client asks for twice the time that its attempts take.
     let is_too_short = request.kind == TurnKind::Attempt && request.hold_ms / 2 > max_ms;
-    if max_ms == 0 || is_too_short || mutants::broken(Mutant::TurnsHoldNothing) {
+    if max_ms == 0 || is_too_short || mutant!(TurnsHoldNothing) {
         return None;
     }
     Some(request.hold_ms.min(max_ms).max(RESERVATION_MS))

@@ -6,7 +6,6 @@ use packmaster_proto::control::command::Kind;
 use super::controller::{Controller, ControllerAction, ControllerView, name};
 use crate::control::ARCHIVE_URL;
 use crate::delays::ARCHIVER_PATIENCE_MS;
-use crate::mutants::{self, Mutant};
 use crate::types::NodeId;
 
 /// How suitable a node is as archiver, from worst to best.
@@ -76,7 +75,7 @@ impl Controller {
         if let Some((fitness, id)) = present {
             let waits = fitness > ArchiverFitness::Silent
                 && view.now.since_ms(since) < ARCHIVER_PATIENCE_MS;
-            if waits || mutants::broken(Mutant::ArchiverNotReplaced) {
+            if waits || mutant!(ArchiverNotReplaced) {
                 return;
             }
             why += &format!(", since {} {}", name(view, id), fitness.text());

@@ -25,7 +25,6 @@ pub use super::timing::Timing;
 pub use super::view::ControllerView;
 use crate::control::{AUTOMATIC, ElectionPhase, LOW_SPACE_LEVEL};
 use crate::delays::{FENCE_AGAIN_MS, PROPOSE_AGAIN_MS, RetryTimer};
-use crate::mutants::{self, Mutant};
 use crate::plausible::EPOCH_AHEAD_MAX;
 use crate::policy::commit_space;
 use crate::policy::quorums::reports_needed;
@@ -190,7 +189,7 @@ impl Controller {
         let epoch = Epoch(fence.epoch);
         let is_lost = matches!(fence.reason(), Reason::MasterDead | Reason::MasterSilent);
         let is_next = view.state.is_open() && epoch.0 == view.state.epoch().0 + 1;
-        if is_lost && is_next && !mutants::broken(Mutant::PromiseAwaitsRaft) {
+        if is_lost && is_next && !mutant!(PromiseAwaitsRaft) {
             self.begin_fence(epoch, view.now);
             self.ask_voters(epoch, view, &mut out);
         }
@@ -203,7 +202,7 @@ impl Controller {
             return;
         }
         self.fence = Some((epoch, now));
-        if !mutants::broken(Mutant::OldReportsCounted) {
+        if !mutant!(OldReportsCounted) {
             self.reports.clear();
         }
         self.asked.clear();
@@ -232,9 +231,8 @@ impl Controller {
         self.promote.take_if(|promote| Some(promote.asked.target) == fence.target);
         let since = self.fence.expect("just set").1;
         let voters = view.state.voters();
-        let fits = |report: &VoterPositionReport| {
-            report.epoch == epoch || mutants::broken(Mutant::OldReportsCounted)
-        };
+        let fits =
+            |report: &VoterPositionReport| report.epoch == epoch || mutant!(OldReportsCounted);
         // Drops the report of a process that has restarted since, so that the new process is asked. A process that was
         // being stopped could not become master; the new one may. Nothing is lost by this: the promise was durable and
         // binds the new process as well, and an elected process that is gone is no master.
@@ -242,7 +240,7 @@ impl Controller {
             view.beat(*id).is_some_and(|beat| {
                 beat.boot != report.boot.0
                     && beat.promised == epoch.0
-                    && !mutants::broken(Mutant::GoneStillReported)
+                    && !mutant!(GoneStillReported)
             })
         };
         self.reports.retain(|id, report| fits(report) && voters.contains(id) && !gone(id, report));
@@ -615,7 +613,7 @@ pub(super) fn name(view: &ControllerView<'_>, id: NodeId) -> String {
 
 /// The epoch of the newest transaction in the node's file. A file from another cluster brings its own epochs.
 fn epoch_of_file(beat: &Beat) -> u64 {
-    if mutants::broken(Mutant::FirstEpochBelowFile) {
+    if mutant!(FirstEpochBelowFile) {
         return 0;
     }
     let tip = beat.position.as_ref().and_then(|position| position.tip.as_ref());

@@ -29,7 +29,6 @@ mod damaged;
 use packmaster_proto::control::{Elect, GenerationRecord, Quarantine, Reason};
 
 use crate::control::{PendingElection, State};
-use crate::mutants::{self, Mutant};
 use crate::plausible::EPOCH_AHEAD_MAX;
 use crate::policy::eligible::{CandidateRank, best, is_meant_to_lead, position_counts};
 use crate::policy::quorums::reports_needed;
@@ -66,11 +65,10 @@ impl VoterPositionReport {
     /// Whether the report counts for a majority. A quarantined voter does not count, nor does one with an older
     /// generation until it has rebased.
     pub fn counts(&self, state: &State) -> bool {
-        (self.quarantined.is_none() || mutants::broken(Mutant::SuspectCounted))
+        (self.quarantined.is_none() || mutant!(SuspectCounted))
             && state.generation().is_none_or(|current| {
                 self.position.same_file(current.number, current.base_hash)
-                    || mutants::broken(Mutant::BaseNotCompared)
-                        && self.position.generation == current.number
+                    || mutant!(BaseNotCompared) && self.position.generation == current.number
             })
     }
 }
@@ -117,7 +115,7 @@ pub fn decide(
         Some((next, half)) => (next, half, reports_needed(voters.len(), true)),
         None => (next, counted, majority(voters.len())),
     };
-    let alone = !counted.is_empty() && mutants::broken(Mutant::FenceWithoutMajority);
+    let alone = !counted.is_empty() && mutant!(FenceWithoutMajority);
     let clean = counted.len() >= needed || alone;
     let enough = match clean {
         true => Some(QuorumProof { bounded: Vec::new(), lives: None }),
@@ -210,7 +208,7 @@ fn half_is_enough(
         reports.iter().filter(|(id, report)| report.recovering && !counted.contains_key(id));
     let is_enough = counted.len() >= reports_needed(voters, true)
         && counted.len() + recovering.count() >= majority(voters)
-        && !mutants::broken(Mutant::HalfNeverEnough);
+        && !mutant!(HalfNeverEnough);
     is_enough.then(|| QuorumProof { bounded: Vec::new(), lives: None })
 }
 
@@ -281,7 +279,7 @@ fn without_rot(
 
 /// The key by which positions are compared. The reporter with the greatest key has every committed transaction.
 fn order(tip: &Tip) -> (Epoch, Seq) {
-    if mutants::broken(Mutant::GreatestSeqOnly) { (Epoch(0), tip.seq) } else { tip.order() }
+    if mutant!(GreatestSeqOnly) { (Epoch(0), tip.seq) } else { tip.order() }
 }
 
 fn candidate(state: &State, node: NodeId, report: &VoterPositionReport) -> CandidateRank {
@@ -328,7 +326,7 @@ fn decide_first(
         );
     };
     let epoch = report.position.tip.epoch;
-    if epoch >= fence.epoch && !mutants::broken(Mutant::FirstEpochBelowFile) {
+    if epoch >= fence.epoch && !mutant!(FirstEpochBelowFile) {
         let name = name(state, *winner);
         if epoch.0 - state.epoch().0 > EPOCH_AHEAD_MAX {
             return ElectionOutcome::Alarm(format!(

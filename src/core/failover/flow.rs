@@ -23,7 +23,6 @@ use serde::{Deserialize, Serialize};
 
 use super::timing::Timing;
 use crate::delays::RetryTimer;
-use crate::mutants::{self, Mutant};
 use crate::types::{NodeId, Now, Seq};
 
 /// Padding that makes a probe longer than a jumbo frame.
@@ -102,8 +101,7 @@ pub struct LinkCheckInput {
 
 impl LinkStallState {
     fn blocked_ms(&self) -> u64 {
-        let quiet_ms =
-            self.quiet_ms.into_iter().filter(|_| !mutants::broken(Mutant::QuietLaneIgnored));
+        let quiet_ms = self.quiet_ms.into_iter().filter(|_| !mutant!(QuietLaneIgnored));
         let others = [self.probe_ms.unwrap_or(0), self.behind.map_or(0, |(_, ms)| ms)];
         quiet_ms.chain(others).max().unwrap_or(0)
     }
@@ -129,7 +127,7 @@ impl StallDetector {
 
     pub fn on_keepalive(&mut self, from: NodeId, keepalive: &Keepalive, now: Now) {
         let Some(link) = self.links.get_mut(&from) else { return };
-        if keepalive.is_partial && mutants::broken(Mutant::SlowLineIsStalled) {
+        if keepalive.is_partial && mutant!(SlowLineIsStalled) {
             return;
         }
         link.on_arrived(keepalive.lane());
@@ -157,7 +155,7 @@ impl StallDetector {
         link.quiet_ms = link.quiet_ms.map(|ms| ms + elapsed_ms);
         let asks = observed.is_in_doubt
             && link.probe_arrived.is_due(PROBE_VALID_MS, now)
-            && !mutants::broken(Mutant::LinksNotProbed);
+            && !mutant!(LinksNotProbed);
         link.probe_ms = link.probe_ms.map(|ms| ms + elapsed_ms).or(asks.then_some(0));
         link.behind = match (observed.need, link.behind) {
             (DataExpectedFromMaster::Nothing, _) => None,

@@ -17,7 +17,6 @@ use super::timing::Timing;
 use super::watch::{MasterSilenceWatch, WatchAction};
 use crate::control::State;
 use crate::delays::VIEW_VALID_MS;
-use crate::mutants::{self, Mutant};
 use crate::types::{BootId, Epoch, NodeId, Now};
 
 /// What this node has seen of one other member.
@@ -216,7 +215,7 @@ impl PeerHealthTable {
         };
         !may_be_older
             || peer.processes.keeps_sending(beat.boot, timing)
-            || mutants::broken(Mutant::LateBeatBelieved)
+            || mutant!(LateBeatBelieved)
     }
 
     /// Whether this heartbeat shows that the master of `epoch`, which had another boot, runs as a new process.
@@ -225,7 +224,7 @@ impl PeerHealthTable {
             |peer: &PeerHealthRecord| peer.processes.keeps_sending(beat.boot, timing);
         succeeds_master(beat, epoch)
             || self.peers.get(&id).is_some_and(keeps_sending)
-            || mutants::broken(Mutant::LateBeatBelieved)
+            || mutant!(LateBeatBelieved)
     }
 
     pub fn on_heartbeat(&mut self, id: NodeId, beat: Beat, now: Now) {

@@ -7,7 +7,6 @@ use packmaster_proto::control::{Beat, PromoteProgress};
 use serde::{Deserialize, Serialize};
 
 use super::controller::ControllerView;
-use crate::mutants::{self, Mutant};
 use crate::policy::eligible::{is_meant_to_lead, is_ready};
 use crate::replication::wire;
 use crate::types::{Epoch, NodeId, Now};
@@ -56,7 +55,7 @@ impl OpeningProgress {
         let bytes_min = view.timing.opening_bytes_per_s_min * view.timing.open_timeout_ms / 1000;
         let beat = view.beat(master).filter(|beat| beat.promised == self.epoch.0);
         let bytes = beat.map_or(0, |beat| beat.opening_moved_bytes);
-        let by_clock = mutants::broken(Mutant::OpenTimeoutByClock);
+        let by_clock = mutant!(OpenTimeoutByClock);
         let bytes_seen = if by_clock { 0 } else { bytes };
         if !self.moved.note_progress(bytes_seen, bytes_min, patience_ms, view.now) {
             return Some(format!(
@@ -166,7 +165,7 @@ impl PendingPromotion {
         }
         let name = super::controller::name(view, self.asked.target);
         let other = self.epoch != view.state.epoch();
-        if other && !mutants::broken(Mutant::LatePromoteTaken) {
+        if other && !mutant!(LatePromoteTaken) {
             let why = format!("there was another election (epoch {})", view.state.epoch());
             return self.cancel(why);
         }

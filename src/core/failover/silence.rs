@@ -20,7 +20,6 @@ use serde::{Deserialize, Serialize};
 use super::timing::Timing;
 use super::watch::PeerActivity;
 use crate::delays::PULSE_EVERY_MS;
-use crate::mutants::{self, Mutant};
 use crate::types::Now;
 
 /// The narrowest limit.
@@ -46,11 +45,7 @@ impl<const PERIOD_MS: u64> WorstDelay<PERIOD_MS> {
     }
 
     pub fn worst_ms(&self) -> u64 {
-        if mutants::broken(Mutant::SilenceNeverWidens) {
-            0
-        } else {
-            self.worst_ms[0].max(self.worst_ms[1])
-        }
+        if mutant!(SilenceNeverWidens) { 0 } else { self.worst_ms[0].max(self.worst_ms[1]) }
     }
 }
 

@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 use super::health::PeerHealthTable;
 use crate::control::State;
 use crate::delays::{ROUND_TRIP_MS_MAX, SYNC_MS_MAX};
-use crate::mutants::{self, Mutant};
 use crate::replication::quorum::majority;
 use crate::types::{NodeId, Now};
 
@@ -80,7 +79,7 @@ impl ClusterSpeed {
         silence_ms: u64,
         now: Now,
     ) -> ClusterSpeed {
-        if mutants::broken(Mutant::LimitsAssumeFastDisks) {
+        if mutant!(LimitsAssumeFastDisks) {
             return ClusterSpeed::default();
         }
         let speed_of = |id: &NodeId| {

@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 use super::controller::{Controller, ControllerAction, ControllerView, name};
 use super::flow::StallTimeouts;
 use crate::control::{AUTOMATIC, PendingElection, Settings};
-use crate::mutants::{self, Mutant};
 use crate::policy::eligible::{EligibilityFacts, eligible};
 use crate::policy::quorums::reports_needed;
 use crate::replication::quorum::{Durability, majority};
@@ -85,8 +84,7 @@ impl Controller {
                 && view.now.since_ms(stalls.acknowledged.1) >= limits.stalled_ms
                 && view.state.members().any(|member| links.clients_wait(member.id))
         };
-        let is_spared =
-            is_local(view) && !has_stopped() && !mutants::broken(Mutant::LocalMasterReplaced);
+        let is_spared = is_local(view) && !has_stopped() && !mutant!(LocalMasterReplaced);
         if is_spared
             || !can_others_work(view, master)
             || !stalls.take_election(view.state.epoch(), view.now)
@@ -130,7 +128,7 @@ fn can_others_work(view: &ControllerView<'_>, master: NodeId) -> bool {
     };
     others(&voters)
         .into_iter()
-        .any(|id| can_lead(id) && (can_work(id) || mutants::broken(Mutant::StallElectsInVain)))
+        .any(|id| can_lead(id) && (can_work(id) || mutant!(StallElectsInVain)))
 }
 
 /// The voters whose reports this election does without: those that are cut off, if enough others are left.
@@ -146,7 +144,7 @@ pub(super) fn left_out(view: &ControllerView<'_>, fence: &PendingElection) -> Ve
         voters.iter().partition(|id| view.is_cut_off(**id) && !is_needed(**id));
     let are_enough = others.into_iter().filter(|id| view.is_alive(*id)).count()
         >= reports_needed(voters.len(), view.state.may_shrink());
-    if are_enough && !mutants::broken(Mutant::CutOffElectedAgain) { cut_off } else { Vec::new() }
+    if are_enough && !mutant!(CutOffElectedAgain) { cut_off } else { Vec::new() }
 }
 
 /// Whether, in a cluster with a witness, the master must not drop this slave yet. If data does not flow between the

@@ -3,7 +3,6 @@
 use serde::{Deserialize, Serialize};
 
 use crate::control::State;
-use crate::mutants::{self, Mutant};
 use crate::policy::patience;
 
 /// Time limits, in milliseconds unless the name says otherwise. Safety depends on none of them. Those that wait for
@@ -56,10 +55,7 @@ pub struct Timing {
 impl Timing {
     /// The limit for the master's silence during a pack that was interrupted before. None: the usual limits apply.
     pub(crate) fn patient_silence_ms(&self, state: &State) -> Option<u64> {
-        state
-            .pack()
-            .and(self.stall_ms)
-            .filter(|_| !mutants::broken(Mutant::PackWithoutPatience))?;
+        state.pack().and(self.stall_ms).filter(|_| !mutant!(PackWithoutPatience))?;
         let interruptions = patience::interruptions(state.history().map(|entry| &*entry.what));
         Some(patience::patience_ms(interruptions)?.max(self.silence_ms))
     }

@@ -13,7 +13,6 @@
 use serde::{Deserialize, Serialize};
 
 use crate::delays::{PULSE_EVERY_MS, RetryTimer};
-use crate::mutants::{self, Mutant};
 use crate::types::{NodeId, Now};
 
 /// The silence after which a master is asked: if it has just worked for clients, and otherwise.
@@ -85,10 +84,7 @@ impl MasterSilenceWatch {
             self.master = id.map(|id| WatchedMaster { id, ..WatchedMaster::default() });
         }
         let Some(verdict) = &self.verdict else { return };
-        if verdict.is_back
-            && id != Some(verdict.id)
-            && !mutants::broken(Mutant::ElectionsCostNothing)
-        {
+        if verdict.is_back && id != Some(verdict.id) && !mutant!(ElectionsCostNothing) {
             (self.added, self.verdict) = (((2 * self.added_ms(now)).max(ELECTION_MS), now), None);
         } else if now.mono_us >= verdict.needless_before_us {
             self.verdict = None;

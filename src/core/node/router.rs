@@ -33,7 +33,6 @@ use super::handlers::role::Role;
 use super::handlers::scrub::ScrubScheduler;
 use super::handlers::{admin, copies, heartbeats};
 use crate::admin::dispatch::{AdminHandlerKind, handler_of};
-use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::confirm;
 use crate::node::state::{
     Action, BadMessage, Context, DiskTaskPurpose, Event, IgnoreReason, Input, JobPurpose,
@@ -409,7 +408,7 @@ impl Core {
         let Some(purpose) = local_file::end_task(task, cx) else { return };
         let done = match result {
             Ok(done) => done,
-            Err(_) if mutants::broken(Mutant::FailedSyncIgnored) => DiskTaskResult::Nothing,
+            Err(_) if mutant!(FailedSyncIgnored) => DiskTaskResult::Nothing,
             Err(error) if purpose.is_append() => return stop::on_append_failed(&error, cx),
             Err(error) => return stop::on_disk_failed(&error, cx),
         };

@@ -15,7 +15,6 @@ use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
 use super::{JobError, JobOutcome, JobStepResult, STEP_BYTES, between};
-use crate::mutants::{self, Mutant};
 use crate::storage::{Disk, DiskError, DiskFile};
 use crate::types::BlockRoot;
 use crate::work;
@@ -259,7 +258,7 @@ impl CheckCopyJob {
             let proved = there && blocks.proves(block, &bytes);
             // After a killed process or a failed sync, a valid block may be only in the page cache. It is written
             // again, so that the next sync makes it durable.
-            if proved && !mutants::broken(Mutant::BelievedFromCache) {
+            if proved && !mutant!(BelievedFromCache) {
                 file.write_at(blocks.offset(block), &bytes)?;
             }
             self.have.push(proved);

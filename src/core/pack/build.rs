@@ -20,7 +20,6 @@ use super::{
     FinishedBase, JobError, JobOutcome, JobStepResult, MarkJob, MarkResult, STEP_BYTES,
     STEP_OBJECTS, between,
 };
-use crate::mutants::{self, Mutant};
 use crate::shelf::{
     self, DamageMap, OffsetMapLayout, OidMap, PREFIX, Reader, SealInfo, SlotValueGenerator,
     TransactionKind, TxMeta,
@@ -355,7 +354,7 @@ impl BuildBaseJob {
         let wanted = base.out.end_second_pass();
         if wanted.is_none() {
             base.out.file.write_at(LENGTH_AT, &length.to_be_bytes())?;
-            if self.past.is_some() && !mutants::broken(Mutant::RestoreBuiltOnce) {
+            if self.past.is_some() && !mutant!(RestoreBuiltOnce) {
                 self.read += base.records.read;
                 base.begin_second_pass(length)?;
                 self.begin_walk(*base);
@@ -479,7 +478,7 @@ impl BaseWriter {
             chain = seal.chain;
         }
         self.out.flush()?;
-        if !mutants::broken(Mutant::BaseUnsynced) {
+        if !mutant!(BaseUnsynced) {
             self.out.file.sync()?;
         }
         disk.sync_dir()?;

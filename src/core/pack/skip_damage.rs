@@ -16,7 +16,6 @@ use std::sync::Arc;
 
 use super::walk::place;
 use super::{JobError, STEP_BYTES};
-use crate::mutants::{self, Mutant};
 use crate::shelf::{
     self, DamageMap, DamagedTxRange, OidMap, PREFIX, Reader, Scan, ScanResumePoint, ScanStepResult,
     ShelfError, blocks_of, u64_at,
@@ -300,7 +299,7 @@ impl DamageSkippingScan {
 
     fn places(&self, done: usize, index: &mut OidMap) -> DamageScanStage {
         let rest = &self.damage_map.places[done..];
-        if rest.is_empty() || mutants::broken(Mutant::HiddenVersionSkipped) {
+        if rest.is_empty() || mutant!(HiddenVersionSkipped) {
             return DamageScanStage::Over;
         }
         let some = &rest[..rest.len().min(STEP_PLACES)];

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use roaring::RoaringTreemap;
 
 use crate::durus::{BLOCK_SESSION, ForwardedCommit, RequestToMaster};
-use crate::mutants::{self, Mutant};
 use crate::shelf;
 use crate::types::Oid;
 
@@ -154,7 +153,7 @@ impl ProxyOidPool {
         let mut own: RoaringTreemap = self.free.iter().map(|oid| oid.0).collect();
         self.sessions.values().for_each(|borrower| own |= &borrower.lent);
         pools.iter_mut().for_each(|(_, oids)| oids.retain(|oid| !own.contains(oid.0)));
-        if !mutants::broken(Mutant::BlockNotRegistered) {
+        if !mutant!(BlockNotRegistered) {
             pools.push((BLOCK_SESSION, own.iter().map(Oid).collect()));
         }
         pools.retain(|(_, oids)| !oids.is_empty());
@@ -170,7 +169,7 @@ impl SessionOidLoan {
                 .iter()
                 .flat_map(|(oid, record)| shelf::refs(record).into_iter().flatten().chain([*oid]));
             self.claim = (id, used.filter(|oid| self.lent.remove(oid.0)).collect());
-            if mutants::broken(Mutant::ClaimedOidReturns) {
+            if mutant!(ClaimedOidReturns) {
                 self.lent.extend(self.claim.1.iter().map(|oid| oid.0));
             }
         }

@@ -15,7 +15,6 @@ use roaring::RoaringTreemap;
 use super::CacheStatus;
 use super::ahead::FetchAheadPlanner;
 use crate::durus::{CommittedStateView, ReadError, UncommittedTail};
-use crate::mutants::{self, Mutant};
 use crate::types::{Chain, CommitId, Generation, Oid, Seq};
 
 /// Memory overhead of one cache entry in bytes, in addition to its record.
@@ -98,7 +97,7 @@ impl ProxyRecordCache {
             if let Some(ahead) = self.ahead.as_mut().filter(|_| is_ahead) {
                 ahead.get_mut().on_fetched(record);
             }
-            let current = *current || mutants::broken(Mutant::CacheTakesReplaced);
+            let current = *current || mutant!(CacheTakesReplaced);
             if current && !record.is_empty() && memory(record) <= self.bytes_max / SHARE_MAX {
                 self.bytes += memory(record);
                 // A copy, since the record is a part of the link's buffer and would keep all of it.

@@ -11,7 +11,6 @@ use packmaster_proto::proxy::{ConfirmReply, MasterPosition, Voter};
 
 use super::nodes::ConfirmCandidate;
 use crate::durus::MasterAnswer;
-use crate::mutants::{self, Mutant};
 use crate::replication::requests::{ReplyEnvelope, RequestEnvelope};
 use crate::types::{LinkId, Now, Seq};
 
@@ -67,8 +66,7 @@ impl SyncConfirmRound {
         let position = self.position.as_ref()?;
         let count =
             position.voters.iter().filter(|voter| self.confirmed_by.contains(voter)).count();
-        let is_enough =
-            count >= position.majority as usize || mutants::broken(Mutant::ProxyTakesMinority);
+        let is_enough = count >= position.majority as usize || mutant!(ProxyTakesMinority);
         is_enough.then_some(Seq(position.committed_seq))
     }
 
@@ -130,7 +128,7 @@ impl SyncConfirmer {
         let answer = MasterAnswer::Synced(round.confirmed_position()?);
         round.stage = SyncRoundStage::Complete;
         round.asked.clear();
-        if mutants::broken(Mutant::ProxyTakesOldRound) {
+        if mutant!(ProxyTakesOldRound) {
             self.earlier_voters.clone_from(&round.confirmed_by);
         }
         self.completed += 1;

@@ -10,7 +10,6 @@ use super::nodes::{ChosenNode, OutstandingProxyRequests};
 use super::{Proxy, ProxyLifecycle, ProxyRegistration, confirm};
 use crate::durus::{BLOCK_SESSION, CloseReason, MasterAnswer, RequestToMaster};
 use crate::failover::watch::WatchAction;
-use crate::mutants::{self, Mutant};
 use crate::node::Action;
 use crate::replication::requests::{self, ReplyEnvelope, RequestEnvelope};
 use crate::replication::wire::{self, WireError};
@@ -370,7 +369,7 @@ impl Proxy {
             let oids: Vec<Oid> = change.oids.into_iter().map(Oid).collect();
             (position.seq, position.commit_id) = (Seq(change.seq), Some(commit_id));
             position.has_root = position.has_root || oids.contains(&Oid::ROOT);
-            if !mutants::broken(Mutant::CacheKeepsChanged) {
+            if !mutant!(CacheKeepsChanged) {
                 oids.iter().for_each(|oid| self.cache.remove(*oid));
             }
             sessions.applied(position.seq, &oids, commit_id);
@@ -416,7 +415,7 @@ impl Proxy {
             self.enrollment.block.on_packed();
         }
         self.require_strict_syncs();
-        if !mutants::broken(Mutant::CacheOutlivesGap) {
+        if !mutant!(CacheOutlivesGap) {
             self.cache.clear();
         }
         self.with_view(None, |sessions, _, _, actions| {

@@ -6,8 +6,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::mutants::{self, Mutant};
-
 /// Tracks how stale the feed may be, from the start time of the last confirmed sync.
 #[derive(Default)]
 pub struct StalenessTracker {
@@ -52,8 +50,7 @@ impl StalenessTracker {
 
     pub fn are_allowed(&self) -> bool {
         self.max_staleness_us.zip(self.confirmed_us).is_some_and(|(limit_us, began_us)| {
-            self.now_us.saturating_sub(began_us) <= limit_us
-                || mutants::broken(Mutant::LocalReadsForEver)
+            self.now_us.saturating_sub(began_us) <= limit_us || mutant!(LocalReadsForEver)
         })
     }
 }

@@ -40,7 +40,6 @@ use slog::{Logger, o};
 use super::convert;
 use super::log::OpenedLogContent;
 use super::mem::MemLog;
-use crate::mutants::{self, Mutant};
 use crate::plausible::{ImplausibleNumber, PeerClaimKind};
 use crate::types::NodeId;
 
@@ -540,7 +539,7 @@ impl Driver {
 
         let waits = self.outstanding.as_ref().is_some_and(|(_, batch)| batch.must);
         let free = !waits && !self.pending.must;
-        if free || mutants::broken(Mutant::RaftSendsEarly) {
+        if free || mutant!(RaftSendsEarly) {
             let held = mem::take(&mut self.pending.held);
             self.pending.ready = 0;
             self.settle(number, 0, held);
@@ -606,7 +605,7 @@ impl Driver {
 fn promises_nothing(message: &Message) -> bool {
     use MessageType::{MsgHeartbeatResponse, MsgRequestPreVote, MsgRequestPreVoteResponse};
     matches!(message.msg_type, MsgHeartbeatResponse | MsgRequestPreVote | MsgRequestPreVoteResponse)
-        && !mutants::broken(Mutant::HeartbeatAwaitsDisk)
+        && !mutant!(HeartbeatAwaitsDisk)
 }
 
 /// Whether the sender wants to become leader.

@@ -17,7 +17,6 @@ use prost::Message;
 
 use super::format::{self, MergedLogRecords, UnreadableRecord};
 use super::image::LogImage;
-use crate::mutants::{self, Mutant};
 use crate::storage::{Disk, DiskError, DiskFile, again, disk_space, reserve, whole};
 
 /// Greater generations and seqs are refused, whatever their checksums say.
@@ -181,7 +180,7 @@ impl RaftLog {
             // An earlier process may have left records that were never synced, or whose sync failed. This process will
             // act on them, so they are written again. Both copies are equal.
             for (file, bytes) in files.iter().zip([&a, &b]) {
-                match bytes.as_ref().filter(|_| !mutants::broken(Mutant::RaftBelievedFromCache)) {
+                match bytes.as_ref().filter(|_| !mutant!(RaftBelievedFromCache)) {
                     Some(bytes) => again::write_whole(&**file, &bytes[..contents.end])?,
                     None => file.sync()?,
                 }
@@ -252,7 +251,7 @@ impl RaftLog {
         // This order distinguishes a torn write from corruption (see `format`).
         for file in &self.files {
             reserve::spend(&*self.disk, || file.write_at(self.end, &bytes))?;
-            if !mutants::broken(Mutant::RaftUnsynced) {
+            if !mutant!(RaftUnsynced) {
                 file.sync()?;
             }
         }

@@ -9,7 +9,6 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::quorum::majority;
-use crate::mutants::{self, Mutant};
 use crate::types::NodeId;
 
 /// The rounds of one epoch. `W` identifies a waiting read.
@@ -39,11 +38,11 @@ impl<W> ReadConfirmRounds<W> {
     pub fn is_majority_with(&self, node: NodeId) -> bool {
         let pair = BTreeSet::from([self.me, node]);
         let count = pair.into_iter().filter(|id| self.is_voter(*id)).count();
-        count >= self.majority() || mutants::broken(Mutant::SenderIsMajority)
+        count >= self.majority() || mutant!(SenderIsMajority)
     }
 
     pub fn is_voter(&self, node: NodeId) -> bool {
-        self.voters.contains(&node) || mutants::broken(Mutant::LearnerConfirms)
+        self.voters.contains(&node) || mutant!(LearnerConfirms)
     }
 
     /// The number of voters that must confirm a read, including the master.
@@ -53,7 +52,7 @@ impl<W> ReadConfirmRounds<W> {
 
     /// A read has arrived. It takes part in the next round, not in the present one.
     pub fn ask(&mut self, waiter: W) {
-        if mutants::broken(Mutant::ReadJoinsRound) && self.pending().is_some() {
+        if mutant!(ReadJoinsRound) && self.pending().is_some() {
             self.in_round.push(waiter)
         } else {
             self.next.push(waiter)
@@ -78,7 +77,7 @@ impl<W> ReadConfirmRounds<W> {
 
     /// A voter has confirmed a round. Returns the reads that can be answered now.
     pub fn confirmed(&mut self, voter: NodeId, round: u64) -> Vec<W> {
-        let asked_since = round == self.round || mutants::broken(Mutant::OldRoundConfirms);
+        let asked_since = round == self.round || mutant!(OldRoundConfirms);
         if asked_since && self.voters.contains(&voter) {
             self.confirmed_by.insert(voter);
         }
@@ -88,7 +87,7 @@ impl<W> ReadConfirmRounds<W> {
     /// Returns the reads that can be answered now.
     pub fn done(&mut self) -> Vec<W> {
         let enough = self.confirmed_by.intersection(&self.voters).count() >= self.majority();
-        let enough = enough || mutants::broken(Mutant::ConfirmSkipped);
+        let enough = enough || mutant!(ConfirmSkipped);
         if enough { std::mem::take(&mut self.in_round) } else { Vec::new() }
     }
 }

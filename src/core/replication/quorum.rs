@@ -24,7 +24,6 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::mutants::{self, Mutant};
 use crate::types::{NodeId, Seq};
 
 /// The cluster setting `durability`: which voters must have a transaction before its client gets the answer.
@@ -114,7 +113,7 @@ impl QuorumAckTracker {
 
     /// The newest committed transaction, once this epoch has committed anything.
     pub fn committed(&self) -> Option<Seq> {
-        let one_less = usize::from(mutants::broken(Mutant::CommitBelowMajority));
+        let one_less = usize::from(mutant!(CommitBelowMajority));
         let needed = majority(self.acked.len()) - one_less;
         self.have(needed).filter(|seq| self.is_own(*seq))
     }
@@ -125,7 +124,7 @@ impl QuorumAckTracker {
         let committed = self.committed()?;
         match durability {
             Durability::Majority => Some(committed),
-            Durability::All if mutants::broken(Mutant::AllIsMajority) => Some(committed),
+            Durability::All if mutant!(AllIsMajority) => Some(committed),
             Durability::All => self.have(self.acked.len()).filter(|seq| self.is_own(*seq)),
             Durability::Local => self.of(master).max(Some(committed)),
         }
@@ -144,7 +143,7 @@ impl QuorumAckTracker {
     }
 
     fn is_own(&self, seq: Seq) -> bool {
-        seq >= self.start || mutants::broken(Mutant::CommitByCounting)
+        seq >= self.start || mutant!(CommitByCounting)
     }
 }
 

@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::delays::ASK_AGAIN_MS;
 use crate::durus::{BLOCK_SESSION, MasterAnswer, RequestToMaster, SessionAction, Sessions};
-use crate::mutants::{self, Mutant};
 use crate::types::{Epoch, Now};
 
 /// A request that the master has not answered yet.
@@ -33,8 +32,7 @@ impl UnansweredRequest {
     /// connection.
     fn send(&mut self, epoch: Epoch, again_bytes_max: u64, now: Now) -> RequestToMaster {
         let before = self.sent.replace((epoch, now));
-        let is_repeated =
-            before.is_some_and(|(to, _)| to == epoch || !mutants::broken(Mutant::SentInEachEpoch));
+        let is_repeated = before.is_some_and(|(to, _)| to == epoch || !mutant!(SentInEachEpoch));
         match &self.ask {
             RequestToMaster::Commit(commit) if is_repeated && commit.bytes() > again_bytes_max => {
                 self.is_questioned = true;
@@ -50,8 +48,7 @@ impl UnansweredRequest {
     /// Whether a `MasterAnswer::SendRecords` refers to the last copy of the commit. Several `CommitAgain` may have
     /// queued behind an earlier copy, and each gets that answer. A master of 0.1.0 does not name the copy: `copy` is 0.
     fn is_last(&self, copy: u32) -> bool {
-        (self.is_questioned && [self.copies, 0].contains(&copy))
-            || mutants::broken(Mutant::SentForEachAnswer)
+        (self.is_questioned && [self.copies, 0].contains(&copy)) || mutant!(SentForEachAnswer)
     }
 }
 

@@ -16,7 +16,6 @@ use super::scan::BASE_START;
 use super::store::{OpenedShelf, Shelf};
 use super::suspect_blocks::DamageReportingError;
 use super::transaction::u64_at;
-use crate::mutants::{self, Mutant};
 use crate::storage::Disk;
 use crate::storage::table_file::DataFileIdentity;
 
@@ -52,7 +51,7 @@ fn open(disk: &dyn Disk, name: &str) -> Result<Option<Shelf>, ShelfError> {
     if bad.is_empty() || bad.len() > BLOCKS_MAX {
         return Ok(None);
     }
-    if !mutants::broken(Mutant::BadBaseServed) {
+    if !mutant!(BadBaseServed) {
         shelf.doubt(bad);
     }
     Ok(Some(shelf))

@@ -39,7 +39,6 @@ use super::transaction::{
     CHAIN_RECORD_LEN, SEAL_RECORD_LEN, TransactionKind, TxMeta, parse_chain_record,
 };
 use super::{ScanResumePoint, ShelfError};
-use crate::mutants::{self, Mutant};
 use crate::storage::{BlockSums, Disk, DiskError, DiskFile};
 use crate::types::{Chain, Tip};
 
@@ -179,7 +178,7 @@ pub(super) fn read(
     let end = *ends.last().filter(|end| **end <= end_max)?;
     let is_of_file = ending_at(&**file, ends[0]).ok() == Some(seal_record)
         && records.last().is_none_or(|last| ending_at(&**file, end).ok() == Some(*last));
-    if !is_of_file && !mutants::broken(Mutant::IndexOfOtherFile) {
+    if !is_of_file && !mutant!(IndexOfOtherFile) {
         return None;
     }
     let whole = from.list(u32::from_be_bytes)?;

@@ -9,7 +9,6 @@ use super::index_file::{self, NewlySavedIndex};
 use super::open::ShelfLoader;
 use super::scan::Scan;
 use super::store::{OpenedShelf, Shelf};
-use crate::mutants::{self, Mutant};
 use crate::storage::{BlockSums, Disk};
 use crate::types::Tip;
 
@@ -22,7 +21,7 @@ impl Shelf {
         let end = file.len()?;
         let prefix = file.is_checked().then(|| index_file::read(disk, &file, end));
         let Some(prefix) = prefix.flatten() else { return Ok(None) };
-        if !mutants::broken(Mutant::IndexedPrefixUnchecked) {
+        if !mutant!(IndexedPrefixUnchecked) {
             file.vouch_sums(&prefix.sums);
         }
         let scan = Scan::going_on(file, end, &prefix.reached).vouching();

@@ -29,7 +29,6 @@ use super::transaction::{
     self, CHAIN_RECORD_LEN, ParsedTx, SealInfo, TxMeta, parse_chain_record, u64_at,
 };
 use super::{ShelfError, TxRecordLocation};
-use crate::mutants::{self, Mutant};
 use crate::replay_log;
 use crate::storage::DiskFile;
 use crate::types::{Chain, Epoch, Generation, Oid, Seq, Tip};
@@ -488,7 +487,7 @@ impl Shelf {
                         replay_log::read(|| self.index.get(record.oid)),
                     );
                 }
-                if !mutants::broken(Mutant::ReplacedRecordKept) {
+                if !mutant!(ReplacedRecordKept) {
                     self.records.get_mut().remove(record.oid);
                 }
             }
@@ -531,7 +530,7 @@ impl Shelf {
             }
             self.indexed = seq;
             self.before = None;
-            if !mutants::broken(Mutant::CutRecordKept) {
+            if !mutant!(CutRecordKept) {
                 self.records.get_mut().clear();
             }
         }

@@ -11,7 +11,6 @@
 
 use super::{Disk, DiskError, DiskFile, reserve};
 use crate::milestones::{self, WholeFilePassKind};
-use crate::mutants::{self, Mutant};
 
 /// Bytes read and written at a time.
 const PIECE: u64 = 1 << 20;
@@ -25,7 +24,7 @@ pub fn write_again(file: &dyn DiskFile, from: u64, end: u64) -> Result<u64, Disk
     while at < end {
         let piece = &mut bytes[..(PIECE - at % PIECE).min(end - at) as usize];
         file.read_at(at, piece)?;
-        if !mutants::broken(Mutant::BelievedFromCache) {
+        if !mutant!(BelievedFromCache) {
             file.write_at(at, piece)?;
         }
         at += piece.len() as u64;

@@ -9,7 +9,6 @@
 //! first start promises epoch 0, which no election has. Therefore a used disk without the file has lost it.
 
 use super::{Disk, DiskError, DiskFile, whole};
-use crate::mutants::{self, Mutant};
 use crate::types::Epoch;
 
 /// Name of the file.
@@ -39,7 +38,7 @@ pub fn read(disk: &dyn Disk) -> Result<Option<Epoch>, PromiseError> {
     let file = disk.open(NAME)?;
     let promised = whole_copies(&*file)?.ok_or(PromiseError::Damaged)?;
     // It may have been read from the page cache, after a process was killed before its sync, or its sync failed.
-    if mutants::broken(Mutant::PromiseFromCache) {
+    if mutant!(PromiseFromCache) {
         file.sync()?;
         disk.sync_dir()?;
     } else {

@@ -20,7 +20,6 @@
 //! Earlier versions wrote 20 bytes: generation, offset and their CRC32C.
 
 use super::{Disk, DiskError, whole};
-use crate::mutants::{self, Mutant};
 use crate::types::Generation;
 
 /// Name of the record's file.
@@ -91,7 +90,7 @@ pub fn begin(disk: &dyn Disk, generation: Generation, offset: u64) -> Result<(),
 /// Lowers the record to `offset` before the current file is cut there and other bytes are written after the cut.
 pub fn lower(disk: &dyn Disk, offset: u64) -> Result<(), DiskError> {
     match read(disk)? {
-        _ if mutants::broken(Mutant::NoteOutlivesCut) => Ok(()),
+        _ if mutant!(NoteOutlivesCut) => Ok(()),
         Some(note) if note.offset > offset => {
             put(disk, SyncedPosition { offset, clean: false, ..note }, SlotsToOverwrite::Both)
         }

@@ -14,7 +14,6 @@ use serde::{Deserialize, Serialize};
 use super::block_repair::{self, BlockPatch, RepairOutcome};
 use super::loss::{self, LossBound};
 use super::{Disk, DiskError, DiskFile, disk_space, file_check, promise, reserve, synced, whole};
-use crate::mutants::{self, Mutant};
 use crate::types::{Epoch, Generation};
 
 /// Consecutive appends are joined up to this many bytes.
@@ -269,7 +268,7 @@ fn sync_written(
     for (number, file) in written.drain(..) {
         let known = synced.iter().position(|(other, _)| Arc::ptr_eq(other, &file));
         let at = known.unwrap_or_else(|| {
-            let skipped = mutants::broken(Mutant::AckBeforeSync);
+            let skipped = mutant!(AckBeforeSync);
             let result = if skipped { Ok(()) } else { file.sync() };
             let failed = result.err().map(|error| error.to_string());
             synced.push((file, failed));
@@ -315,13 +314,13 @@ fn perform_one(disk: &dyn Disk, task: DiskTask) -> Result<DiskTaskResult, DiskEr
             return Ok(DiskTaskResult::Looked(file_check::look(disk, &expected)));
         }
         DiskTask::Flip { target } => {
-            if mutants::broken(Mutant::FlipInTwoSteps) {
+            if mutant!(FlipInTwoSteps) {
                 disk.remove(CURRENT)?;
                 disk.sync_dir()?;
             }
             whole::while_removed(|| {
                 reserve::spend(disk, || disk.set_link(CURRENT, &target))?;
-                if mutants::broken(Mutant::FlipNotDurable) { Ok(()) } else { disk.sync_dir() }
+                if mutant!(FlipNotDurable) { Ok(()) } else { disk.sync_dir() }
             })?;
         }
         DiskTask::Create { name } => {
@@ -365,7 +364,7 @@ fn cut_back(
     }
     // Other bytes will be written after the cut. The record must not say that they are synced.
     synced::lower(disk, offset)?;
-    if mutants::broken(Mutant::OrphanNotKept) {
+    if mutant!(OrphanNotKept) {
         file.truncate(offset)?;
         return file.sync();
     }
@@ -393,7 +392,7 @@ fn cut_back(
         }
         at += len as u64;
     }
-    if !mutants::broken(Mutant::CutLeftOut) {
+    if !mutant!(CutLeftOut) {
         file.truncate(offset)?;
     }
     file.sync()

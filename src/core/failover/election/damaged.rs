@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 
 use super::{QuorumProof, VoterPositionReport, is_sound, name, order};
 use crate::control::State;
-use crate::mutants::{self, Mutant};
 use crate::replication::quorum::majority;
 use crate::replication::wire::Position;
 use crate::types::{BootId, NodeId, Tip};
@@ -39,7 +38,7 @@ pub(super) fn enough(
         .map(|(id, report)| (*id, *report))
         .collect();
     let held = bounded.iter().all(|(_, bound)| is_held(state, bound, &sound));
-    (held || mutants::broken(Mutant::FloorNotHeld))
+    (held || mutant!(FloorNotHeld))
         .then(|| QuorumProof { bounded: bounded.iter().map(|(id, _)| *id).collect(), lives: None })
 }
 
@@ -52,7 +51,7 @@ fn recovering<'a>(
 }
 
 fn bound_of(report: &VoterPositionReport) -> Option<Position> {
-    if mutants::broken(Mutant::UnknownBoundCounts) {
+    if mutant!(UnknownBoundCounts) {
         Some(report.bound.unwrap_or(report.position))
     } else {
         report.bound
@@ -63,7 +62,7 @@ fn bound_of(report: &VoterPositionReport) -> Option<Position> {
 fn elected_lives(state: &State, counted: &CountedReports<'_>) -> Option<BootId> {
     let elected = state.mastership()?;
     let report = counted.get(&elected.master)?;
-    let same = report.boot == elected.boot || mutants::broken(Mutant::ElectedBootIgnored);
+    let same = report.boot == elected.boot || mutant!(ElectedBootIgnored);
     (same && report.position.tip.epoch == elected.epoch).then_some(elected.boot)
 }
 

@@ -6,7 +6,6 @@
 use super::{check_cluster, check_in_sync};
 use crate::control::AUTOMATIC;
 use crate::failover::controller::{Controller, ControllerAction, ControllerView, name};
-use crate::mutants::{self, Mutant};
 use crate::policy::disk_space;
 use crate::policy::low_space::failures_in_a_row;
 use crate::replication::quorum::majority;
@@ -24,7 +23,7 @@ impl Controller {
         out: &mut Vec<ControllerAction>,
     ) -> bool {
         let Some((voter, room_bytes)) = voter_in_need(view) else { return false };
-        if !view.state.packs_on_low_space() || mutants::broken(Mutant::NoPackOnLowSpace) {
+        if !view.state.packs_on_low_space() || mutant!(NoPackOnLowSpace) {
             return false;
         }
         let was_interrupted = view.state.pack_again().is_some();

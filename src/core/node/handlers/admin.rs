@@ -17,7 +17,6 @@ use crate::admin::{done_reply, refusal};
 use crate::control::{ApplyOutcome, Refusal};
 use crate::delays::{FORWARD_AGAIN_MS, LEADER_WAIT_MS, REQUEST_FORGOTTEN_MS, RetryTimer};
 use crate::failover::speed::Steps;
-use crate::mutants::{self, Mutant};
 use crate::node::state::members::other_disk;
 use crate::node::state::{Context, HandlerResult, speed};
 use crate::types::{NodeId, Now};
@@ -180,7 +179,7 @@ impl AdminRequestHandler {
         for number in numbers {
             let open = self.open.get_mut(&number).expect("it is open");
             let waited_ms = cx.now.since_ms(open.since);
-            let newest = if mutants::broken(Mutant::GivenTwice) {
+            let newest = if mutant!(GivenTwice) {
                 cx.raft.driver().term()
             } else {
                 cx.raft.driver().applied_term()
@@ -191,7 +190,7 @@ impl AdminRequestHandler {
                     self.open.remove(&number);
                 }
                 Some(leader) if free => self.give(number, leader, own, cx),
-                Some(_) if mutants::broken(Mutant::ForwardedOnce) => {}
+                Some(_) if mutant!(ForwardedOnce) => {}
                 Some(leader)
                     if leader != cx.setup.id && open.given == Some(cx.raft.driver().term()) =>
                 {

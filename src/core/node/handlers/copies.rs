@@ -18,7 +18,6 @@ use crate::admin::{done_reply, refusal};
 use crate::control::Refusal;
 use crate::delays::CONFIRM_COPY_MS;
 use crate::failover::speed::Steps;
-use crate::mutants::{self, Mutant};
 use crate::node::state::{
     Context, FETCH_BYTES_MAX, JobPurpose, ServedFile, VisibleExtent, jobs, local_file, speed,
 };
@@ -223,7 +222,7 @@ impl FileCopyServer {
 impl PendingFileListRequest {
     /// Whether the list can be given now. `begun` counts the confirmations.
     fn poll(&mut self, begun: &mut u64, cx: &mut Context) -> bool {
-        if mutants::broken(Mutant::CopyUnconfirmed) {
+        if mutant!(CopyUnconfirmed) {
             return true;
         }
         let Some((epoch, master)) = confirm::master_to_ask(cx) else {

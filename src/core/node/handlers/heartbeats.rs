@@ -14,7 +14,6 @@ use crate::delays::{
     BEAT_SOON_US, COMPLAIN_EVERY_MS, FREE_SPACE_EVERY_MS, PROCESS_EVERY_MS, REPORT_EVERY_MS,
     RetryTimer,
 };
-use crate::mutants::{self, Mutant};
 use crate::node::state::{
     Context, HandlerResult, consensus, local_file, members, peers, speed, voter,
 };
@@ -77,7 +76,7 @@ impl HeartbeatSender {
 /// confirms that it is possible.
 fn note_what_it_had(from: NodeId, beat: &Beat, cx: &mut Context) {
     let fenced = beat.promise_durable <= cx.control.epoch().0;
-    if fenced || mutants::broken(Mutant::ViewBelieved) {
+    if fenced || mutant!(ViewBelieved) {
         cx.peers.health_mut().on_promised(from, beat.promise_durable);
     }
     let position = beat.position.as_ref().filter(|_| beat.open && fenced);

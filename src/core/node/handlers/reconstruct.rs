@@ -24,7 +24,6 @@ use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
 use crate::delays::{LENDER_PATIENCE_MS, RESTORE_AFTER_MS, RESTORE_AGAIN_MS_MAX};
-use crate::mutants::{self, Mutant};
 use crate::node::state::{
     Context, DiskTaskPurpose, Event, HandlerResult, JobPurpose, bad, jobs, local_file, peers, voter,
 };
@@ -188,7 +187,7 @@ impl FileReconstructor {
 
     /// The file to reconstruct, if the usual repairs do not work at present.
     fn damaged(&self, cx: &Context) -> Option<ReconstructTarget> {
-        if cx.voter.quarantined().is_some() || mutants::broken(Mutant::DamagedWaitForSound) {
+        if cx.voter.quarantined().is_some() || mutant!(DamagedWaitForSound) {
             return None;
         }
         let shelf = cx.file.shelf();

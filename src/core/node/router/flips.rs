@@ -3,7 +3,6 @@
 use roaring::RoaringTreemap;
 
 use super::Core;
-use crate::mutants::{self, Mutant};
 use crate::node::state::{RebasedFile, local_file, voter};
 use crate::shelf::Shelf;
 use crate::types::Tip;
@@ -40,8 +39,7 @@ impl Core {
         } else {
             removed
         };
-        let continues =
-            continues && (!is_restored || mutants::broken(Mutant::RestoreNotToldToProxy));
+        let continues = continues && (!is_restored || mutant!(RestoreNotToldToProxy));
         let generation = shelf.generation();
         slog::info!(self.cx.log, "changed to a new generation"; "generation" => generation.0,
             "base_hash" => %shelf.base_hash(), "removed" => removed.len());

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use super::{StartError, at, links};
-use crate::mutants::{self, Mutant};
 use crate::shelf::reconstruct::flipped_bit;
 use crate::shelf::{self, IncrementalSha1, OpenedShelf, Shelf, ShelfError};
 use crate::storage::block_repair::read_unchecked;
@@ -99,7 +98,7 @@ pub(super) fn open_current(
     let (generation, tip, file) = (shelf.generation(), shelf.tip(), shelf.file());
     let noted = synced::noted(&**disk, generation)?;
     let damage = check_file_end(&shelf, damage, noted, others, log)?;
-    let damage = damage.filter(|_| !mutants::broken(Mutant::CorruptionCutAsTorn));
+    let damage = damage.filter(|_| !mutant!(CorruptionCutAsTorn));
     let what = if damage.is_some() || tip.offset < noted { "damaged" } else { "torn" };
     let keep_as = format!("orphans/{name}-{what}-at-{}-{}", tip.offset, now.wall_us);
     if let Some(torn) = &torn {

@@ -4,7 +4,6 @@ use packmaster_proto::control::{Quarantine, QuarantineCause};
 
 use super::votes::{MissingFiles, RecoveredVotingState};
 use super::{StartError, at, put_back};
-use crate::mutants::{self, Mutant};
 use crate::node::state::{OwnDiskTrust, REMEDY, RaftLogCondition, RollbackCheck, Voter};
 use crate::shelf::Shelf;
 use crate::storage::loss::{self, LossBound};
@@ -27,14 +26,14 @@ pub(super) fn voter(
     log: &slog::Logger,
 ) -> Result<Voter, StartError> {
     let RecoveredVotingState { ref recovered, ref lost, others, is_new, rejoins, .. } = *votes;
-    let is_promise_lost = lost.promise && !mutants::broken(Mutant::PromiseWithoutBarrier);
+    let is_promise_lost = lost.promise && !mutant!(PromiseWithoutBarrier);
     let recovering = still_lost(disk, shelf, loss::read(disk, promised)?, reconstructed)?;
     put_back::forget(disk)?;
     // The node acts on the record of the loss from now on, so that record must be durable.
     recovering.map_or(Ok(()), |loss| loss::write(disk, loss))?;
-    let recovering = recovering.filter(|_| !mutants::broken(Mutant::LossForgotten));
+    let recovering = recovering.filter(|_| !mutant!(LossForgotten));
     let quarantined = quarantine_at_start(disk, lost, others)?;
-    let amnesiac = disk.exists(AMNESIAC)? && !mutants::broken(Mutant::AmnesiaForgotten);
+    let amnesiac = disk.exists(AMNESIAC)? && !mutant!(AmnesiaForgotten);
     let rollback_confirmed = amnesiac && disk.exists(CONFIRMED)?;
     if let Some(quarantine) = &quarantined {
         if others {
@@ -94,7 +93,7 @@ fn quarantine_at_start(
              acknowledged. {what_to_do}"
         )));
     }
-    let amnesiac = disk.exists(AMNESIAC)? && !mutants::broken(Mutant::AmnesiaForgotten);
+    let amnesiac = disk.exists(AMNESIAC)? && !mutant!(AmnesiaForgotten);
     Ok(if amnesiac {
         forgotten(format!("this disk does not hold what this node has promised. {REMEDY}"))
     } else {

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use super::{StartError, members};
 use crate::control::{Member, State};
-use crate::mutants::{self, Mutant};
 use crate::node::state::Setup;
 use crate::raft::{OpenedLogContent, RaftLog, RaftLogError};
 use crate::storage::promise::{self, PromiseError};
@@ -95,7 +94,7 @@ pub(super) fn read_promise(disk: &dyn Disk, lost: &mut MissingFiles) -> Result<E
         }
         read => read?,
     };
-    let promised = promised.filter(|_| !mutants::broken(Mutant::PromiseForgotten));
+    let promised = promised.filter(|_| !mutant!(PromiseForgotten));
     Ok(promised.unwrap_or(Epoch(0)))
 }
 
@@ -140,7 +139,7 @@ pub(super) struct MissingFiles {
 fn find_lost(disk: &dyn Disk, born: bool) -> Result<MissingFiles, DiskError> {
     let promised = disk.exists(promise::NAME)?;
     let used = born || promised || disk.read_link(CURRENT)?.is_some() || disk.exists(CURRENT)?;
-    let gone = used && !RaftLog::exists(disk)? && !mutants::broken(Mutant::RaftLogMadeAnew);
+    let gone = used && !RaftLog::exists(disk)? && !mutant!(RaftLogMadeAnew);
     let raft_log =
         gone.then(|| "is missing, although other files show that it existed".to_string());
     Ok(MissingFiles { raft_log, promise: born && !promised })

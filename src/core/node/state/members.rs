@@ -12,7 +12,6 @@ use packmaster_proto::control::{
 
 use crate::control::{AUTOMATIC, Member, PROVISIONAL_ID_MIN};
 use crate::delays::NEWCOMER_MS;
-use crate::mutants::{self, Mutant};
 use crate::node::state::{Action, Context, consensus, peers, voter};
 use crate::policy::quorums;
 use crate::replication::quorum::majority;
@@ -126,14 +125,13 @@ pub fn admit(
             voter::note_newer_disk(from, known, from_disk, beat, cx);
         }
     }
-    let is_newer = voter::newer_disk(from, cx) == Some(from_disk)
-        && !mutants::broken(Mutant::NewerDiskRefused);
+    let is_newer = voter::newer_disk(from, cx) == Some(from_disk) && !mutant!(NewerDiskRefused);
     // If a node has another disk than before, its promises and votes are gone, so its messages must be ignored. The
     // same holds for one that has joined a successor. Without a Raft log, this node knows no disks, and listens to the
     // successor.
     let has_left = cx.members.in_successor.contains(&from);
     if known_disk.is_some_and(|known| (known != from_disk && !is_newer) || has_left)
-        && !mutants::broken(Mutant::WipedBelieved)
+        && !mutant!(WipedBelieved)
     {
         if let Some(MessageKind::Beat(beat)) = &message.kind {
             voter::on_successor(from, beat, cx);
@@ -220,7 +218,7 @@ pub fn let_moved_in(cx: &mut Context) {
 /// Restarts this node if the accepted loss names it: its sessions may have seen discarded commits, or wait for them.
 pub fn on_loss_accepted(accepted: &LossAccepted, cx: &mut Context) {
     let is_mine = (accepted.node, accepted.boot) == (cx.setup.id.0, cx.setup.boot.0);
-    if is_mine && !mutants::broken(Mutant::SessionsOutliveLoss) {
+    if is_mine && !mutant!(SessionsOutliveLoss) {
         cx.start_again("commits were discarded, so its clients must connect again");
     }
 }
@@ -377,7 +375,7 @@ pub fn poll_removed(cx: &mut Context) {
                 cx.control.is_leaving(me)
                     && !cx.control.raft_voters().contains(&me)
                     && !cx.control.voters().contains(&me)
-                    && (is_removal_known(cx) || mutants::broken(Mutant::LeavesUnknown))
+                    && (is_removal_known(cx) || mutant!(LeavesUnknown))
             }
         };
     if is_gone && !cx.is_exited() {

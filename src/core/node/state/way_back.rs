@@ -5,7 +5,6 @@
 use packmaster_proto::control::GenerationRecord;
 use serde::{Deserialize, Serialize};
 
-use crate::mutants::{self, Mutant};
 use crate::node::state::Context;
 use crate::policy::way_back::{self, PreRestoreFiles};
 use crate::types::Generation;
@@ -25,7 +24,7 @@ pub fn released(cx: &Context) -> u64 {
 }
 
 pub fn kept(cx: &Context) -> Vec<PreRestoreFiles> {
-    if mutants::broken(Mutant::WayBackRemoved) {
+    if mutant!(WayBackRemoved) {
         return Vec::new();
     }
     let record = |number| {

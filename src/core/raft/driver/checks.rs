@@ -4,7 +4,6 @@ use packmaster_proto::control::RaftMessage;
 use raft::eraftpb::{Message, MessageType};
 
 use super::{Driver, DriverError};
-use crate::mutants::{self, Mutant};
 use crate::plausible::{INDEX_AHEAD_MAX, ImplausibleNumber, PeerClaimKind, TERM_AHEAD_MAX, within};
 
 impl Driver {
@@ -19,7 +18,7 @@ impl Driver {
         let (term, last) = (self.term(), self.node.raft.raft_log.last_index());
         let is = |kind: MessageType| message.msg_type == kind as u32;
         let disbelieved = |number| DriverError::Disbelieved { from, number };
-        if !mutants::broken(Mutant::FarTermBelieved) {
+        if !mutant!(FarTermBelieved) {
             within("term", message.term, term, TERM_AHEAD_MAX).map_err(disbelieved)?;
         }
         let votes = is(MessageType::MsgRequestVote) || is(MessageType::MsgRequestPreVote);
@@ -31,7 +30,7 @@ impl Driver {
                 ours,
             }));
         }
-        if mutants::broken(Mutant::FarIndexBelieved) {
+        if mutant!(FarIndexBelieved) {
             return Ok(());
         }
         if is(MessageType::MsgAppend) {

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use super::Shelf;
-use crate::mutants::{self, Mutant};
 use crate::replay_log;
 use crate::shelf::{NewlySavedIndex, OidMap, is_lost_page};
 use crate::storage::DiskError;
@@ -26,7 +25,7 @@ impl Shelf {
     pub fn may_rely_on(&self, index: &NewlySavedIndex) -> bool {
         let seq = index.saved.tip.seq;
         let is_needed = self.before.as_ref().is_some_and(|before| before.reaches_before(seq));
-        self.indexed >= seq && (!is_needed || mutants::broken(Mutant::IndexAheadOfReaders))
+        self.indexed >= seq && (!is_needed || mutant!(IndexAheadOfReaders))
     }
 
     /// From now on, looks up the offsets that `index` covers on disk. Returns the in-memory map that this frees.

@@ -7,7 +7,6 @@ use std::sync::atomic::Ordering;
 
 use super::FailedCheckCounts;
 use super::table::FileChecksumState;
-use crate::mutants::{self, Mutant};
 use crate::storage::block_table::{BlockSums, PartialBlockChecksum, outside};
 use crate::storage::table_file::{self, BadBlocks, DataFileIdentity};
 use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile, crc};
@@ -76,7 +75,7 @@ impl CheckedFile {
         buf: &mut [u8],
     ) -> Result<(), DiskError> {
         work::read(buf.len());
-        if mutants::broken(Mutant::ReadUnchecked) {
+        if mutant!(ReadUnchecked) {
             return self.read_from(source, offset, buf);
         }
         let mut scratch = SCRATCH.take();
@@ -370,7 +369,7 @@ impl DiskFile for CheckedFile {
         }
         let mut table = self.table.write();
         good.iter().for_each(|sums| table.vouch(sums));
-        for from in bad.iter().copied().filter(|_| !mutants::broken(Mutant::BadBaseServed)) {
+        for from in bad.iter().copied().filter(|_| !mutant!(BadBaseServed)) {
             let to = (from + CHECK_BLOCK).min(end);
             table.forget(from..to, &[PartialBlockChecksum { from, to, sum: None }]);
         }

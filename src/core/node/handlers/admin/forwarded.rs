@@ -6,8 +6,6 @@ use bytes::Bytes;
 use packmaster_proto::control::Asked;
 use serde::{Deserialize, Serialize};
 
-use crate::mutants::{self, Mutant};
-
 /// Greatest number of requests that a leader remembers. Beyond it, the oldest are forgotten.
 const HEARD_MAX: usize = 10_000;
 
@@ -37,8 +35,8 @@ impl ForwardedRequests {
         }
         let key = (asked.node, asked.boot, asked.number);
         match self.answers.get(&key) {
-            Some(_) if mutants::broken(Mutant::HeardTwice) => return carry_out(),
-            Some(_) if mutants::broken(Mutant::AnsweredOnce) => return None,
+            Some(_) if mutant!(HeardTwice) => return carry_out(),
+            Some(_) if mutant!(AnsweredOnce) => return None,
             Some(answer) => return answer.clone(),
             None => {}
         }

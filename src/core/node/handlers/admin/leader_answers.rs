@@ -18,7 +18,6 @@ use super::rejection::Rejection;
 use super::restore;
 use crate::control::{Refusal, settings};
 use crate::failover::controller::{PromoteRequest, may_promote, preflight};
-use crate::mutants::{self, Mutant};
 use crate::node::state::{Context, Event, consensus};
 use crate::replication::quorum::Durability;
 use crate::types::{Epoch, NodeId};
@@ -51,7 +50,7 @@ pub(super) fn answer_as_leader(
             let done = what_was_done(&kind, cx);
             let refused =
                 consensus::propose_asked(asked, kind, cx).err().map(Rejection::soon).map(Err);
-            let early = mutants::broken(Mutant::SaidBeforeDone);
+            let early = mutant!(SaidBeforeDone);
             refused.or_else(|| early.then_some(Ok(done)))
         }
         Err(why) => Some(Err(why)),
@@ -95,7 +94,7 @@ fn ask_promote(
     let target = member_named(&promote.node, cx)?.id;
     may_promote(&consensus::view(own, cx), target, promote.force)?;
     let (epoch, present) = (Epoch(seen.epoch), cx.control.epoch());
-    if epoch != present && !mutants::broken(Mutant::LatePromoteTaken) {
+    if epoch != present && !mutant!(LatePromoteTaken) {
         return Err(format!(
             "the request was made in epoch {epoch}, and now it is epoch {present}: see `packmaster ctl status` for the \
              master, and repeat the request if {} should still take over",

@@ -7,7 +7,6 @@
 //! the cluster through Raft (`control::losses`), and kept as an orphan file.
 
 use crate::durus::CloseReason;
-use crate::mutants::{self, Mutant};
 use crate::node::handlers::clients::DurusClientHandler;
 use crate::node::state::{Action, Context};
 use crate::types::Seq;
@@ -18,7 +17,7 @@ impl DurusClientHandler {
     /// Holds the clients if they were shown more than is committed, until that is committed or cut off.
     pub fn hold_if_ahead(&mut self, cx: &mut Context) {
         let ahead = cx.file.shelf().indexed() > cx.file.committed();
-        if self.serving && ahead && !mutants::broken(Mutant::LostStillServed) {
+        if self.serving && ahead && !mutant!(LostStillServed) {
             slog::warn!(cx.log, "mastership ended with transactions that were acknowledged here and are not known to \
                 be committed (durability local): this node's clients wait until that is decided";
                 "acknowledged" => cx.acknowledged.upto().0, "committed" => cx.file.committed().0);
@@ -55,7 +54,7 @@ impl DurusClientHandler {
     pub fn drop_shown(&mut self, point: Seq, applied: Seq, cx: &mut Context) {
         let shown = self.sessions.newest_visible_seq();
         cx.acknowledged.on_cut(point);
-        if mutants::broken(Mutant::LostStillServed) && point < shown {
+        if mutant!(LostStillServed) && point < shown {
             return self.sessions.jumped(applied);
         }
         if !self.held || point >= shown {
@@ -77,7 +76,7 @@ impl DurusClientHandler {
     /// Lets the held clients continue if everything that they were shown is committed.
     pub fn continue_if_committed(&mut self, cx: &mut Context) {
         let shows_more = cx.file.committed() < cx.file.shelf().indexed();
-        if shows_more && !mutants::broken(Mutant::HeldGoOnEarly) {
+        if shows_more && !mutant!(HeldGoOnEarly) {
             return;
         }
         self.held = false;

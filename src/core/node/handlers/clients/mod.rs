@@ -9,7 +9,6 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use crate::durus::{CloseReason, Sessions};
-use crate::mutants::{self, Mutant};
 use crate::node::handlers::clients::startup_queue::StartupQueue;
 use crate::node::state::{Context, Setup};
 use crate::replication::unanswered::PendingMasterRequests;
@@ -51,7 +50,7 @@ impl DurusClientHandler {
 impl DurusClientHandler {
     /// Makes transactions up to `visible` visible, and informs the sessions. Proxies may still read as of `kept`.
     pub fn show(&mut self, visible: Seq, kept: Option<Seq>, cx: &mut Context) {
-        let all = mutants::broken(Mutant::VisibleBeforeCommit);
+        let all = mutant!(VisibleBeforeCommit);
         let visible = if all { cx.file.tip().seq } else { visible };
         cx.file.shelf_mut().keep_before(self.sessions.reads_before().into_iter().chain(kept).min());
         let applied = cx.file.shelf_mut().index_to(visible);
@@ -86,7 +85,7 @@ impl DurusClientHandler {
         cx: &mut Context,
     ) {
         if self.serving || self.is_holding() {
-            let untold = mutants::broken(Mutant::PackNotTold);
+            let untold = mutant!(PackNotTold);
             let removed = if untold { RoaringTreemap::new() } else { removed };
             let mut actions = Vec::new();
             self.sessions.removed(generation, &removed, &mut actions);
@@ -96,7 +95,7 @@ impl DurusClientHandler {
 
     /// Updates the sessions after a flip from generation `from`. After a restore, any object may have changed.
     pub fn on_flipped(&mut self, from: Generation, cx: &mut Context) {
-        if cx.file.shelf().is_restored() && !mutants::broken(Mutant::RestoreNotTold) {
+        if cx.file.shelf().is_restored() && !mutant!(RestoreNotTold) {
             self.sessions.jumped(self.sessions.newest_visible_seq());
         }
         if cx.control.has_reused_oids_since(from) {

@@ -14,7 +14,6 @@ use packmaster_proto::replication as pb;
 
 use crate::control::State;
 use crate::durus::{self, CommitChecker, ReadError, SessionAction, UncommittedTail};
-use crate::mutants::{self, Mutant};
 use crate::node::handlers::clients::DurusClientHandler;
 use crate::node::state::{
     Action, Context, DamagedBlockTable, HandlerResult, Input, local_file, members, peers, stop,
@@ -171,7 +170,7 @@ impl DurusClientHandler {
     /// The elected master, if this node follows its epoch.
     fn master_to_ask(&self, cx: &Context) -> Option<(Epoch, NodeId)> {
         // The requests of held clients refer to a state that may be lost.
-        if self.is_holding() && !mutants::broken(Mutant::HeldStillAsks) {
+        if self.is_holding() && !mutant!(HeldStillAsks) {
             return None;
         }
         peers::followed_master(cx)
@@ -226,7 +225,7 @@ impl DurusClientHandler {
     /// Sends the requests that this master has not received yet, or has not answered for too long.
     pub fn send_open(&mut self, epoch: Epoch, master: NodeId, cx: &mut Context) {
         // If an earlier master has left a commit in the history, it is found there and need not be sent again.
-        let earlier = cx.file.applied_epoch() >= epoch || mutants::broken(Mutant::CarriedSentAgain);
+        let earlier = cx.file.applied_epoch() >= epoch || mutant!(CarriedSentAgain);
         let again_max = cx.setup.sent_again_bytes_max;
         for (id, ask) in self.requests.take_due(epoch, earlier, again_max, &self.sessions, cx.now) {
             let request = RequestEnvelope { epoch, boot: cx.setup.boot, incarnation: 0, id, ask };
@@ -290,7 +289,7 @@ impl DurusClientHandler {
     /// transactions that will be cut off.
     pub fn serve_queued(&mut self, cx: &mut Context) {
         let shows_more = cx.file.committed() < cx.file.shelf().indexed();
-        if shows_more && !mutants::broken(Mutant::ServedTooEarly) {
+        if shows_more && !mutant!(ServedTooEarly) {
             return;
         }
         self.serving = true;

@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::delays::{ASK_AGAIN_MS, RetryTimer};
 use crate::durus::{MasterAnswer, RequestToMaster};
-use crate::mutants::{self, Mutant};
 use crate::node::state::{Context, Event, local_file, peers};
 use crate::replication::requests::{ReplyEnvelope, RequestEnvelope};
 use crate::replication::wire;
@@ -68,12 +67,12 @@ impl MasterConfirmation {
     pub fn poll(&mut self, cx: &mut Context) -> bool {
         let (id, epoch) = (self.id, self.epoch);
         match self.stage {
-            ConfirmationStage::CatchingUp { .. } if mutants::broken(Mutant::CopyNotAwaited) => {
+            ConfirmationStage::CatchingUp { .. } if mutant!(CopyNotAwaited) => {
                 return true;
             }
             ConfirmationStage::CatchingUp { len, seq } => {
                 let (committed, end) = cx.file.committed_end();
-                return committed >= seq && (end >= len || mutants::broken(Mutant::CopyLacksAlone));
+                return committed >= seq && (end >= len || mutant!(CopyLacksAlone));
             }
             _ if !self.asked.take(ASK_AGAIN_MS, cx.now) => {}
             ConfirmationStage::Probing => {

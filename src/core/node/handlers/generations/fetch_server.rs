@@ -13,7 +13,6 @@ use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
 use crate::control::Refusal;
-use crate::mutants::{self, Mutant};
 use crate::node::handlers::generations::GenerationHandler;
 use crate::node::state::{
     BlockListState, Context, FETCH_BYTES_MAX, GenerationJob, HandlerResult, ServedFile,
@@ -222,13 +221,9 @@ impl GenerationHandler {
     pub fn given(&self, extent: VisibleExtent, cx: &Context) -> Result<Vec<ServedFile>, Refusal> {
         local_file::may_give(extent, cx)?;
         let len = match extent {
-            VisibleExtent::Held if mutants::broken(Mutant::StaleOnlyCommitted) => {
-                cx.file.committed_end().1
-            }
+            VisibleExtent::Held if mutant!(StaleOnlyCommitted) => cx.file.committed_end().1,
             VisibleExtent::Held => cx.file.durable().offset,
-            VisibleExtent::Committed if mutants::broken(Mutant::CopyUncommitted) => {
-                cx.file.durable().offset
-            }
+            VisibleExtent::Committed if mutant!(CopyUncommitted) => cx.file.durable().offset,
             VisibleExtent::Committed => {
                 // A copy continues while this node is on its way to a newer generation.
                 let record = cx.control.generation_record(cx.file.generation());

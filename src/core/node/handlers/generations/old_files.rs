@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 use super::release::{PendingSpace, SpaceNeed};
 use super::{GenerationHandler, generation_of_file, is_left};
 use crate::delays::{OLD_FILES_EVERY_MS, RetryTimer};
-use crate::mutants::{self, Mutant};
 use crate::node::state::{Context, archive, local_file, peers, way_back};
 use crate::policy::disk_space;
 use crate::policy::keep::{
@@ -84,8 +83,7 @@ impl OldFiles {
                 }
             })
             .collect();
-        let has_archive =
-            !cx.settings.archive_url.is_empty() && !mutants::broken(Mutant::UnarchivedRemoved);
+        let has_archive = !cx.settings.archive_url.is_empty() && !mutant!(UnarchivedRemoved);
         if has_archive {
             members.push(MemberGeneration::archive(archive::newest_report(cx)));
         }

@@ -17,7 +17,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::control::{BuiltBase, Pack, PackMarkResult};
 use crate::delays::{PROPOSE_AGAIN_MS, RetryTimer};
-use crate::mutants::{self, Mutant};
 use crate::node::handlers::generations::GenerationHandler;
 use crate::node::handlers::generations::new_base::{BaseDefect, BaseStepOutcome, NewBaseStage};
 use crate::node::handlers::generations::release::SpaceNeed;
@@ -151,7 +150,7 @@ impl PackRun {
 
 /// The newest transaction that a job may read: it is committed, and durable on this node.
 pub(super) fn settled(cx: &Context) -> Seq {
-    if mutants::broken(Mutant::UncommittedPacked) {
+    if mutant!(UncommittedPacked) {
         cx.file.durable().seq
     } else {
         cx.file.committed().min(cx.file.durable().seq)
@@ -410,8 +409,7 @@ impl GenerationHandler {
         }
         let due = match &self.pack.building {
             BuildState::Waiting => {
-                let has_cut =
-                    settled(cx) >= seal.cut_seq || mutants::broken(Mutant::BuiltBeforeCut);
+                let has_cut = settled(cx) >= seal.cut_seq || mutant!(BuiltBeforeCut);
                 self.pack.may_build
                     && has_cut
                     && !local_file::is_damage_open(cx)

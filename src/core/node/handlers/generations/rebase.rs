@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::control::GenerationRecord;
 use crate::delays::REBASE_AGAIN_MS;
-use crate::mutants::{self, Mutant};
 use crate::node::handlers::generations::new_base::{BaseStepOutcome, NewBaseStage};
 use crate::node::handlers::generations::tail_fetch::TailFetchGoal;
 use crate::node::handlers::generations::{GenerationHandler, find_file};
@@ -234,7 +233,7 @@ impl GenerationHandler {
         // After a rescue without a Raft log, it is not known at which transaction the pack marked.
         let next = next.filter(|record| record.pack_seq.0 > 0 || cx.control.rescues().is_empty());
         let can_build = ours < current.number && descends(ours, cx);
-        match next.filter(|_| can_build && !mutants::broken(Mutant::NeedlessCopy)) {
+        match next.filter(|_| can_build && !mutant!(NeedlessCopy)) {
             Some(record) => self.step_to(record, cx),
             None => self.fetch_base(current, cx),
         }
@@ -358,8 +357,7 @@ impl GenerationHandler {
                 .control
                 .generation()
                 .is_some_and(|current| current.base_hash == record.base_hash);
-            let at_once =
-                lacking <= local_file::at_once_bytes(cx) || mutants::broken(Mutant::TailLeftOut);
+            let at_once = lacking <= local_file::at_once_bytes(cx) || mutant!(TailLeftOut);
             if !at_once && elected && cx.file.next().is_none() {
                 // This takes several steps, as if the generation was built during the pack and was not ready at the
                 // switch.
@@ -373,7 +371,7 @@ impl GenerationHandler {
                 let why = format!("can't read our own file after seq {}", base.tip().seq);
                 return self.cannot_read(why, cx);
             }
-            let tail = tail.filter(|_| !mutants::broken(Mutant::TailLeftOut));
+            let tail = tail.filter(|_| !mutant!(TailLeftOut));
             if let Some((tip, offset, blob)) = tail {
                 let work = DiskTask::Append { file: base.file(), offset, bytes: blob };
                 cx.disk(DiskTaskPurpose::AppendNext { generation: base.generation(), tip }, work);

@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 use super::GenerationHandler;
 use super::old_files::{OldFiles, RetainedFile};
 use super::rebase::RebaseStage;
-use crate::mutants::{self, Mutant};
 use crate::node::state::Context;
 use crate::policy::disk_space;
 use crate::policy::keep::release_text;
@@ -121,7 +120,7 @@ impl OldFiles {
         let may_go = |file: &&RetainedFile| match file.class {
             None => false,
             Some(_) if is_source(file) || !is_sound => false,
-            Some(_) if mutants::broken(Mutant::OldFileNotReleased) => false,
+            Some(_) if mutant!(OldFileNotReleased) => false,
             Some(RetentionClass::Spare) => true,
             Some(_) => need != SpaceNeed::Reserve,
         };

@@ -11,7 +11,6 @@ use super::growth::{GrowthMeter, per_day};
 use super::packing::settled;
 use crate::control::PackMarkResult;
 use crate::delays::{MARK_AGAIN_MS, RetryTimer, SPACE_EVERY_MS, SPACE_SETTLES_MS};
-use crate::mutants::{self, Mutant};
 use crate::node::state::{Context, GenerationJob, JobDone, jobs, local_file, members};
 use crate::pack::{Job, JobOutcome, MarkJob, MarkResult};
 use crate::policy::low_space::{SpaceFacts, pack_duration_ms};
@@ -191,8 +190,8 @@ impl SpaceWatch {
             return SpaceReport { is_measuring: may_be_low, ..SpaceReport::default() };
         };
         let facts = SpaceFacts { live_bytes: marked.live_bytes, ..facts };
-        let helps = marked.gain_bytes() >= facts.gain_needed_bytes()
-            || mutants::broken(Mutant::UselessPackRepeated);
+        let helps =
+            marked.gain_bytes() >= facts.gain_needed_bytes() || mutant!(UselessPackRepeated);
         let has_settled = self.busy.is_due(SPACE_SETTLES_MS, cx.now);
         let was_outgrown = self.report.is_some_and(|report| report.is_outgrown);
         SpaceReport {

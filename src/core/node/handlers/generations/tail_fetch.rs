@@ -19,7 +19,6 @@ use crate::delays::{
     ASK_HOLDER_AGAIN_MS, ASK_OPENING_AGAIN_MS, FREE_SPACE_EVERY_MS, OPENING_PATIENCE_MS,
     TAIL_FETCH_PATIENCE_MS,
 };
-use crate::mutants::{self, Mutant};
 use crate::node::handlers::generations::GenerationHandler;
 use crate::node::state::{Context, HandlerResult, bad, local_file};
 use crate::replication::points;
@@ -178,7 +177,7 @@ impl GenerationHandler {
         if let Some(TailFetch { id, source, next: Some(next), .. }) = ended {
             self.late_fetch = Some(AbandonedFetchRequest { id, source, next });
         }
-        if mutants::broken(Mutant::TransferForgotten) {
+        if mutant!(TransferForgotten) {
             self.late_fetch = None;
         }
     }

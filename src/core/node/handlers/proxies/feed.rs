@@ -16,7 +16,6 @@ use serde::{Deserialize, Serialize};
 use super::pieces::{LongRecord, LongRecordSender, NextRecordPart};
 use super::proof::chain_at;
 use crate::durus::{OIDS_AT_ONCE, ReadError};
-use crate::mutants::{self, Mutant};
 use crate::node::state::{Action, Context, HandlerResult, LOADED_WINDOW_BYTES, LOADS_MAX, bad};
 use crate::replication::requests::put_oid_set;
 use crate::replication::wire::put_chain;
@@ -31,7 +30,7 @@ const LOADED_BYTES_MAX: usize = 1 << 20;
 
 /// The newest transaction that proxies may see. With durability `local`, the master shows more to its own clients.
 pub fn newest(cx: &Context) -> Seq {
-    if mutants::broken(Mutant::ProxyFedUncommitted) {
+    if mutant!(ProxyFedUncommitted) {
         cx.file.shelf().indexed()
     } else {
         cx.file.shelf().indexed().min(cx.file.committed())
@@ -50,7 +49,7 @@ pub struct LastGenerationFlip {
 impl LastGenerationFlip {
     pub fn new(from: Generation, removed: &RoaringTreemap, cx: &Context) -> LastGenerationFlip {
         let none = RoaringTreemap::new();
-        let removed = if mutants::broken(Mutant::ProxyNotToldOfPack) { &none } else { removed };
+        let removed = if mutant!(ProxyNotToldOfPack) { &none } else { removed };
         LastGenerationFlip {
             from,
             at: newest(cx).max(cx.file.shelf().cut()),

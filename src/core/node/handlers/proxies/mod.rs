@@ -29,7 +29,6 @@ use crate::admin::readiness::cut_off_ms;
 use crate::admin::shell::printable;
 use crate::delays::{LINK_SILENT_MS, NODE_SILENT_MS, PING_EVERY_MS, RetryTimer};
 use crate::failover::speed::Steps;
-use crate::mutants::{self, Mutant};
 use crate::node::state::{Action, Context, HandlerResult, bad, local_file, peers, speed, voter};
 use crate::replication::quorum::majority;
 use crate::replication::requests::{self, ReplyEnvelope};
@@ -322,7 +321,7 @@ impl ConnectedProxies {
 fn state(serving: bool, counts: bool, cx: &Context) -> NodeState {
     let (me, master) = (cx.setup.id, peers::followed_master(cx));
     let voters = cx.control.mastership().map_or(&[][..], |elected| &elected.voters);
-    let is_voter = voters.contains(&me) || mutants::broken(Mutant::LearnerConfirms);
+    let is_voter = voters.contains(&me) || mutant!(LearnerConfirms);
     NodeState {
         confirms: is_voter && master.is_some_and(|(epoch, _)| voter::confirms(epoch, cx)),
         majority: majority(voters.len()) as u32,

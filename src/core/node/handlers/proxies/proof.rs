@@ -11,7 +11,6 @@ use packmaster_proto::proxy::Follow;
 use serde::{Deserialize, Serialize};
 
 use super::feed::newest;
-use crate::mutants::{self, Mutant};
 use crate::node::state::Context;
 use crate::shelf::Shelf;
 use crate::types::{Chain, CommitId, Generation, Seq};
@@ -56,7 +55,7 @@ impl ProxyClaimedPosition {
         if self.seq > newest || self.generation > shelf.generation() || lacks_start {
             return PositionVerdict::Pending;
         }
-        if mutants::broken(Mutant::PositionNotProved) {
+        if mutant!(PositionNotProved) {
             return PositionVerdict::Proved;
         }
         match self.chain.zip(chain_at(self.generation, self.seq, cx)) {

@@ -12,7 +12,6 @@ use super::RepairBlocker;
 use super::block_server::REPAIR_BYTES_MAX;
 use crate::delays::{LENDER_BUSY_MS, LENDER_PATIENCE_MS};
 use crate::failover::health::PeerLiveness;
-use crate::mutants::{self, Mutant};
 use crate::node::handlers::repair::{BlockRepair, after_repair};
 use crate::node::state::{
     Context, DiskTaskPurpose, HandlerResult, JobPurpose, bad, jobs, local_file,
@@ -201,7 +200,7 @@ impl BlockRepair {
         patches: BTreeMap<u64, Bytes>,
         cx: &mut Context,
     ) {
-        if mutants::broken(Mutant::MendUnjudged) {
+        if mutant!(MendUnjudged) {
             return self.write(patches.into_iter().collect(), Some(from), cx);
         }
         let Some(case) = &mut self.case else { return };

@@ -5,8 +5,6 @@ use packmaster_proto::control::NodeReport;
 
 use crate::durus::MasterAnswer;
 use crate::milestones::{self, Milestone};
-use crate::mutants;
-use crate::mutants::Mutant;
 use crate::node::handlers::role::Role;
 use crate::node::handlers::role::master::Master;
 use crate::node::handlers::role::serve::{RequestKey, send_answer};
@@ -95,7 +93,7 @@ impl Master {
 /// The newest transaction that may be acknowledged to the client behind this request.
 pub(super) fn acknowledged_for(asker: &RequestKey, cx: &Context) -> Seq {
     let elsewhere = !asker.is_of(cx.setup.id);
-    if elsewhere && !mutants::broken(Mutant::LocalToldElsewhere) {
+    if elsewhere && !mutant!(LocalToldElsewhere) {
         cx.acknowledged.upto().min(cx.file.committed())
     } else {
         cx.acknowledged.upto()

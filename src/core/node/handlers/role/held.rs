@@ -9,7 +9,6 @@ use crate::durus::{
     ClientThread, ForwardedCommit, MasterAnswer, QueuedTurn, TurnGrant, TurnRequest, TurnStatus,
     UncommittedTail, allowed_turn_ms,
 };
-use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::master::Master;
 use crate::node::handlers::role::serve::{RequestKey, send_answer, send_sign_of_life};
 use crate::node::state::Context;
@@ -18,11 +17,8 @@ use crate::types::{Oid, Seq};
 /// Lets a session continue, and names the changes after `changes_after` if it has asked for them.
 fn send_grant(asker: RequestKey, changes_after: Option<Seq>, cx: &mut Context) {
     let tip = cx.file.tip();
-    let after = if mutants::broken(Mutant::TurnNamesOnlyUncommitted) {
-        Some(cx.file.committed())
-    } else {
-        changes_after
-    };
+    let after =
+        if mutant!(TurnNamesOnlyUncommitted) { Some(cx.file.committed()) } else { changes_after };
     let oids = after.and_then(|after| cx.file.checker().changed_after(after));
     let tail = oids.map(|oids| UncommittedTail { epoch: tip.epoch, seq: tip.seq, oids });
     send_answer(asker, MasterAnswer::Turn(TurnGrant { seq: tip.seq, tail }), cx);

@@ -17,7 +17,6 @@ use crate::durus::{
     FileOidBounds, ForwardedCommit, MasterAnswer, OidPool, RootCreationArbiter, SessionHost,
     TurnQueue,
 };
-use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::full_disks::CommitsWithoutSpace;
 use crate::node::handlers::role::handover::HandoverCommitHold;
 use crate::node::handlers::role::large_commits::LargeCommit;
@@ -158,7 +157,7 @@ impl Master {
 
 /// The time of the next transaction. It is never before that of the previous one.
 pub(super) fn next_time_us(cx: &Context) -> u64 {
-    if mutants::broken(Mutant::TimeGoesBack) {
+    if mutant!(TimeGoesBack) {
         return cx.now.wall_us;
     }
     cx.clock.next_transaction_us(cx.file.shelf().last_time_us())
@@ -189,7 +188,7 @@ impl Master {
             commit_id: CommitId::NONE,
         };
         self.append_own(&meta, &[], None, cx);
-        if mutants::broken(Mutant::ServeBeforeEpochStart) {
+        if mutant!(ServeBeforeEpochStart) {
             self.open(cx);
         }
     }
@@ -212,7 +211,7 @@ impl Master {
         assert!(meta.epoch >= tip.epoch, "ChainEpochMonotone: {} after {tip}", meta.epoch);
         cx.file.extend(&tx, built.bytes.clone());
         local_file::write_appended(tip.offset, built.bytes, cx);
-        if mutants::broken(Mutant::OwnUnsyncedCounts) {
+        if mutant!(OwnUnsyncedCounts) {
             self.quorum.acked(cx.setup.id, meta.seq);
         }
     }
@@ -303,7 +302,7 @@ impl Master {
             return false;
         }
         let lacking = cx.file.tip().order() < self.floor.tip.order();
-        if lacking && !mutants::broken(Mutant::FloorNotFetched) {
+        if lacking && !mutant!(FloorNotFetched) {
             cx.emit(Event::LacksFloor(self.floor, self.floor_holder));
             return false;
         }
@@ -321,7 +320,7 @@ impl Master {
     ) -> HandlerResult {
         // An acknowledgement names the epoch, the boot, the generation and the base hash. If one of them differs, it is
         // not for this mastership.
-        let of_this_epoch = reply.epoch == self.epoch.0 || mutants::broken(Mutant::OldEpochReply);
+        let of_this_epoch = reply.epoch == self.epoch.0 || mutant!(OldEpochReply);
         if !of_this_epoch
             || reply.boot != cx.setup.boot.0
             || reply.generation != cx.file.generation().0
@@ -363,7 +362,7 @@ impl Master {
         let durable = ack.durable;
         let find = |tip| cx.file.shelf().find(tip).map_err(|error| error.to_string());
         let ours = find(&durable)?;
-        if !ours && !mutants::broken(Mutant::AckBySeqOnly) {
+        if !ours && !mutant!(AckBySeqOnly) {
             // The slave has transactions of an earlier epoch that this node lacks. The next append will show it the
             // difference.
             return Ok(());
@@ -384,7 +383,7 @@ impl Master {
             follower.matched(AppendAck { durable, written, number: ack.number, incoming }, cx.now);
         }
         let epoch = self.epoch;
-        let counts = !recovering || mutants::broken(Mutant::RecoveringCounts);
+        let counts = !recovering || mutant!(RecoveringCounts);
         if counts && self.quorum.acked(from, durable.seq) {
             cx.peers.health_mut().on_acked(from, epoch.0, durable.seq.0);
             self.advance_commit(cx);
@@ -413,7 +412,7 @@ impl Master {
             return self.advance_acknowledged(cx);
         };
         let start = self.start.expect("nothing is acknowledged before the start");
-        let own = committed >= start || mutants::broken(Mutant::CommitByCounting);
+        let own = committed >= start || mutant!(CommitByCounting);
         assert!(own, "CommitNeedsOwnEpoch: {committed} before the start {start}");
         cx.file.commit_to(committed);
         self.advance_acknowledged(cx);

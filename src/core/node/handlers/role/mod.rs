@@ -21,7 +21,6 @@ mod voters;
 use serde::{Deserialize, Serialize};
 
 use crate::control::{Mastership, State};
-use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::master::Master;
 use crate::node::handlers::role::slave::Slave;
 use crate::node::state::{Context, MastershipInfo, consensus, local_file, members};
@@ -96,13 +95,13 @@ impl Role {
                 return;
             }
         };
-        let my_boot = elected.boot == cx.setup.boot || mutants::broken(Mutant::MasterBootIgnored);
+        let my_boot = elected.boot == cx.setup.boot || mutant!(MasterBootIgnored);
         if elected.master == me && my_boot {
             if cx.voter.quarantined().is_none() {
                 let (voters, holder) = (elected.voters.clone(), elected.floor_holder);
                 let mut master = Master::new(me, epoch, voters, floor, holder, cx.now);
-                master.has_new_voters = elected.voters != cx.control.voters()
-                    && !mutants::broken(Mutant::OpenedNotAwaited);
+                master.has_new_voters =
+                    elected.voters != cx.control.voters() && !mutant!(OpenedNotAwaited);
                 *self = Role::Master(Box::new(master));
             }
         } else if elected.master != me && !members::is_witness(cx) {
@@ -110,7 +109,7 @@ impl Role {
             if !same {
                 self.follow(epoch, elected.master, elected.boot, cx);
             }
-            if mutants::broken(Mutant::CutToCommitted)
+            if mutant!(CutToCommitted)
                 && !cx.file.cutting()
                 && let Ok(Some(point)) = cx.file.shelf().tip_at(cx.file.committed())
             {

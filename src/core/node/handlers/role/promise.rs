@@ -3,7 +3,6 @@
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::control::{Barrier, FenceReport, FenceRequest};
 
-use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::Role;
 use crate::node::state::{
     Context, DiskTaskPurpose, Event, HandlerResult, PromiseRecoveryStage, VotingEligibilityChange,
@@ -43,10 +42,10 @@ impl Role {
     fn report(&mut self, to: NodeId, cx: &mut Context) {
         // When an older promise becomes durable, a newer one may still be on its way to the disk. It must not be
         // reported before it is durable.
-        let promising = cx.voter.promise_durable() != cx.voter.promised()
-            && !mutants::broken(Mutant::PositionBeforePromise);
+        let promising =
+            cx.voter.promise_durable() != cx.voter.promised() && !mutant!(PositionBeforePromise);
         let settled = (!cx.file.cutting() && cx.file.durable().seq == cx.file.tip().seq)
-            || mutants::broken(Mutant::UnsettledReported);
+            || mutant!(UnsettledReported);
         let just_damaged = local_file::is_just_damaged(cx);
         let settled = settled && !cx.file.next_is_coming();
         if cx.voter.is_unproved() || voter::is_accused(cx) || promising || !settled || just_damaged
@@ -87,14 +86,14 @@ impl Role {
             slog::info!(cx.log, "no longer master"; "epoch" => master.epoch.0, "fenced_by" => epoch.0);
         }
         let keeps_role = match &*self {
-            Role::Master(_) => mutants::broken(Mutant::FencedMasterGoesOn),
-            _ => mutants::broken(Mutant::PromiseNotRechecked),
+            Role::Master(_) => mutant!(FencedMasterGoesOn),
+            _ => mutant!(PromiseNotRechecked),
         };
         if !keeps_role {
             *self = Role::None;
             cx.emit(Event::Fenced);
         }
-        if mutants::broken(Mutant::TransferForgotten) {
+        if mutant!(TransferForgotten) {
             cx.file.forget_incoming();
         }
         // If the next generation's file follows the current one, both must have the last transactions when this node
@@ -123,7 +122,7 @@ impl Role {
         }
         if epoch > cx.voter.promised() {
             self.promise(epoch, cx);
-            if mutants::broken(Mutant::PositionBeforePromise) {
+            if mutant!(PositionBeforePromise) {
                 self.report(from, cx);
             }
         } else if epoch == cx.voter.promise_durable() && epoch == cx.voter.promised() {

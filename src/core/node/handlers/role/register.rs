@@ -22,7 +22,6 @@ use crate::durus::{
     BLOCK_SESSION, ForwardedCommit, MasterAnswer, OidOwnership, RemovedOidsStillCached,
     SessionHost, SessionKey,
 };
-use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::Role;
 use crate::node::handlers::role::master::Master;
 use crate::node::handlers::role::serve::{RequestKey, send_answer};
@@ -78,7 +77,7 @@ impl Master {
 
     /// The evidence that a proxy comes from another history, if there is any.
     fn sign_of_lost_history(&self, register: &pb::Register, cx: &Context) -> Option<&'static str> {
-        if mutants::broken(Mutant::PositionNotProved) {
+        if mutant!(PositionNotProved) {
             return None;
         }
         let (enrollment, shelf) = (register.proxy?, cx.file.shelf());
@@ -246,8 +245,7 @@ impl Master {
         let pools: Vec<_> = register.pools.into_iter().map(wire::pool).collect();
         let shelf = cx.file.shelf();
         let mut revoked = self.oids.register(holder, boot, &pools, &|oid| shelf.contains(oid));
-        let knows_restore =
-            cx.control.last_restore().is_some() && !mutants::broken(Mutant::RevivedOidOverwritten);
+        let knows_restore = cx.control.last_restore().is_some() && !mutant!(RevivedOidOverwritten);
         if matches!(holder, SessionHost::Proxy(_)) || knows_restore {
             revoked = with_stored(revoked, &pools, |oid| shelf.contains(oid));
         }
@@ -308,16 +306,16 @@ impl Master {
     fn update_usable_holes(&mut self, cx: &mut Context) {
         let generation = cx.file.generation();
         let nodes = cx.control.data_members().map(|member| SessionHost::Node(member.id));
-        let proxies = cx.control.proxies().filter(|_| !mutants::broken(Mutant::ProxyNotAwaited));
+        let proxies = cx.control.proxies().filter(|_| !mutant!(ProxyNotAwaited));
         let everybody: Vec<SessionHost> =
             nodes.chain(proxies.map(|(id, _)| SessionHost::Proxy(id))).collect();
-        let never_waits = mutants::broken(Mutant::HolesBeforeTold);
+        let never_waits = mutant!(HolesBeforeTold);
         let was_told = |known: &OidHolderRegistration| {
             known.told >= generation || known.cached(generation).is_some() || never_waits
         };
         let known = everybody.iter().all(|id| self.registered.contains_key(id));
         let told = everybody.iter().all(|id| self.registered.get(id).is_some_and(was_told));
-        let too_early = mutants::broken(Mutant::HolesTooEarly);
+        let too_early = mutant!(HolesTooEarly);
         self.oids.set_usable(known || too_early, told || too_early);
         let cached = self.registered.values().filter_map(|known| known.cached(generation));
         let cached = cached.filter(|_| !never_waits).cloned().reduce(|all, oids| all | oids);

@@ -15,7 +15,6 @@ use crate::durus::{
     OidAllocationOutcome, RequestToMaster, SessionHost, SessionKey,
 };
 use crate::milestones::{self, Milestone};
-use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::acknowledged::acknowledged_for;
 use crate::node::handlers::role::full_disks::WithoutSpace;
 use crate::node::handlers::role::large_commits::is_large;
@@ -98,7 +97,7 @@ fn known_ahead(epoch: Epoch, seq: Seq, cx: &Context) -> HandlerResult<Option<Seq
     }
     let ours = cx.file.shelf().tip_at(seq)?;
     let known = ours.is_some_and(|ours| ours.epoch == epoch);
-    Ok((known || mutants::broken(Mutant::AheadBelieved)).then_some(seq))
+    Ok((known || mutant!(AheadBelieved)).then_some(seq))
 }
 
 /// Whether this node has the generation that a request refers to. If not, the sender repeats the request.
@@ -127,7 +126,7 @@ impl Master {
         }
         let acknowledged = acknowledged_for(&asker, cx);
         match cx.file.checker().find(commit_id) {
-            Some(seq) if seq <= acknowledged || mutants::broken(Mutant::AgainIsTold) => {
+            Some(seq) if seq <= acknowledged || mutant!(AgainIsTold) => {
                 send_answer(asker, MasterAnswer::Committed(seq), cx);
             }
             Some(seq) => {
@@ -257,7 +256,7 @@ impl Master {
     /// Repeats the answer if the commit was refused before, and returns whether it was.
     fn answer_refused(&mut self, asker: &RequestKey, cx: &mut Context) -> bool {
         let answer = self.refused.get(asker).cloned();
-        let answer = answer.filter(|_| !mutants::broken(Mutant::ConflictForgotten));
+        let answer = answer.filter(|_| !mutant!(ConflictForgotten));
         answer.map(|answer| send_answer(*asker, answer, cx)).is_some()
     }
 
@@ -351,7 +350,7 @@ impl Master {
                 0 => self.start.unwrap_or_default(),
                 seq => Seq(seq),
             });
-        if mutants::broken(Mutant::RefusedBeforeLookup) && !self.has_space_for(commit, cx) {
+        if mutant!(RefusedBeforeLookup) && !self.has_space_for(commit, cx) {
             return Ok(CommitVerdict::Accept);
         }
         let verdict = cx.file.check_commit(request, acknowledged, restored, &self.oids)?;
@@ -391,7 +390,7 @@ impl Master {
                 let ours = cx.file.tip().seq.0;
                 let session = within("session of a commit", commit.session, 0, SESSION_MAX);
                 if let Err(number) = within("base of a commit", commit.base.0, ours, 0).and(session)
-                    && !mutants::broken(Mutant::FarSeqBelieved)
+                    && !mutant!(FarSeqBelieved)
                 {
                     if asker.is_of(from) {
                         consensus::report_implausible(from, &number.to_string(), cx);
@@ -478,7 +477,7 @@ impl Master {
         }
         self.block_asked = RetryTimer::since(now);
         let below = from.0.saturating_add(OID_BLOCK);
-        if mutants::broken(Mutant::OidsBeforeRaft) {
+        if mutant!(OidsBeforeRaft) {
             return self.use_block(from, Oid(below), cx);
         }
         let block = OidBlock { epoch: self.epoch.0, below, from: limit.0 };

@@ -5,7 +5,6 @@ use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
-use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::Role;
 use crate::node::handlers::role::full_disks::take_space;
 use crate::node::state::{
@@ -77,7 +76,7 @@ fn checked(append: pb::Append) -> Result<ParsedAppend, wire::WireError> {
 impl Slave {
     /// Whether this node's file, which ends at `tip`, is verified to be a prefix of the master's file.
     pub fn is_prefix(&self, tip: Seq) -> bool {
-        self.matched && (self.proved >= tip || mutants::broken(Mutant::ForkMatches))
+        self.matched && (self.proved >= tip || mutant!(ForkMatches))
     }
 }
 
@@ -88,7 +87,7 @@ fn learn_announced(from: NodeId, announced: Seq, cx: &mut Context) {
     let known = written.max(cx.file.tip().seq.0);
     let far = within("acknowledged seq", announced.0, known, SEQ_AHEAD_MAX);
     if let Err(number) = far
-        && !mutants::broken(Mutant::FarSeqBelieved)
+        && !mutant!(FarSeqBelieved)
     {
         return consensus::report_implausible(from, &number.to_string(), cx);
     }
@@ -108,7 +107,7 @@ fn take_one(
         // The transaction was sent twice, or belongs to another history. The chain shows which.
         let chain = Chain::from_slice(&bytes[bytes.len() - Chain::LEN..]).expect("parsed");
         let mine = cx.file.shelf().tip_at(seq)?;
-        let blind = mutants::broken(Mutant::ChainNotCompared);
+        let blind = mutant!(ChainNotCompared);
         return Ok(if blind || mine.is_some_and(|tip| tip.chain == chain) {
             ReceivedTransactionKind::Known(seq)
         } else {
@@ -138,9 +137,9 @@ fn take_one(
 
 /// Whether this node may take any append at present.
 fn takes_appends(cx: &Context) -> bool {
-    (cx.voter.quarantined().is_none() || mutants::broken(Mutant::SuspectTakes))
-        && (!cx.file.cutting() || mutants::broken(Mutant::AppendWhileCutting))
-        && (!cx.voter.is_unproved() || mutants::broken(Mutant::UnprovedTakes))
+    (cx.voter.quarantined().is_none() || mutant!(SuspectTakes))
+        && (!cx.file.cutting() || mutant!(AppendWhileCutting))
+        && (!cx.voter.is_unproved() || mutant!(UnprovedTakes))
         && !voter::is_accused(cx)
 }
 
@@ -251,7 +250,7 @@ impl Slave {
         let tip = cx.file.tip().seq;
         let by_chain = commit.seq <= tip && cx.file.shelf().find(&commit).unwrap_or(false);
         let was_prefix = self.is_prefix(before);
-        self.matched |= !forks || mutants::broken(Mutant::ForkMatches);
+        self.matched |= !forks || mutant!(ForkMatches);
         self.proved = self.proved.max(proved);
         if self.is_prefix(tip) != was_prefix {
             cx.heartbeat_soon();
@@ -261,25 +260,25 @@ impl Slave {
         let far = within("commit position", commit.seq.0, proved.0, SEQ_AHEAD_MAX);
         if let Err(number) = far
             && !by_chain
-            && !mutants::broken(Mutant::FarSeqBelieved)
+            && !mutant!(FarSeqBelieved)
         {
             return consensus::report_implausible(from, &number.to_string(), cx);
         }
         if commit.seq >= self.announced.seq {
             self.announced = commit;
         }
-        let proved = if mutants::broken(Mutant::CommitBeyondProved) { tip } else { proved };
+        let proved = if mutant!(CommitBeyondProved) { tip } else { proved };
         let known = if by_chain { commit.seq } else { proved.min(commit.seq) };
         cx.file.commit_to(known);
     }
 
     /// Reports this node's durable position to the master, after checking the promise again.
     pub fn acknowledge(&mut self, cx: &mut Context) {
-        let durable = cx.voter.promise_durable() == cx.voter.promised()
-            || mutants::broken(Mutant::AckBeforePromise);
+        let durable =
+            cx.voter.promise_durable() == cx.voter.promised() || mutant!(AckBeforePromise);
         let promised = (self.epoch == cx.voter.promised() && durable)
-            || mutants::broken(Mutant::PromiseNotRechecked)
-            || mutants::broken(Mutant::AppendBelowPromise);
+            || mutant!(PromiseNotRechecked)
+            || mutant!(AppendBelowPromise);
         if !promised || !self.matched || voter::is_accused(cx) {
             return; // the master asks again soon
         }
@@ -377,7 +376,7 @@ impl Role {
         if !takes_appends(cx) {
             return Ok(());
         }
-        if append.epoch < cx.voter.promised() && !mutants::broken(Mutant::AppendBelowPromise) {
+        if append.epoch < cx.voter.promised() && !mutant!(AppendBelowPromise) {
             return self.on_stale_append(from, append, cx);
         }
         if append.epoch > cx.voter.promised() {
@@ -433,10 +432,10 @@ impl Slave {
 
     fn take(&mut self, from: NodeId, append: ParsedAppend, cx: &mut Context) -> HandlerResult {
         let tip = cx.file.tip();
-        if mutants::broken(Mutant::CommitBeforeMatch) {
+        if mutant!(CommitBeforeMatch) {
             cx.file.commit_to(append.commit.seq.min(tip.seq));
         }
-        let blind = mutants::broken(Mutant::ChainNotCompared) && append.prev.seq <= tip.seq;
+        let blind = mutant!(ChainNotCompared) && append.prev.seq <= tip.seq;
         let fits = blind
             || append.prev == tip
             || (append.prev.seq < tip.seq && is_readable_in_file(&append.prev, cx)?);
@@ -538,8 +537,7 @@ impl Slave {
             }
             self.note_bad(from, is_bad, append, cx);
         }
-        let taken =
-            known || cx.file.tip().seq > tip.seq || mutants::broken(Mutant::PieceProvesWhole);
+        let taken = known || cx.file.tip().seq > tip.seq || mutant!(PieceProvesWhole);
         let proved = if taken { key.end.seq } else { tip.seq };
         self.matched(from, append.commit, proved, false, tip.seq, cx);
         learn_announced(from, append.acknowledged, cx);

@@ -7,7 +7,6 @@
 use serde::{Deserialize, Serialize};
 
 use crate::delays::CAMPAIGN_STEP_MS;
-use crate::mutants::{self, Mutant};
 use crate::types::Now;
 
 /// The wait is doubled at most this often: with three voters, to between 1.9 and 3.8 s.
@@ -43,7 +42,7 @@ impl CampaignBackoff {
         self.term = term;
         self.leaderless_terms = failed.saturating_add(1);
         self.has_given_way = false;
-        let wait_ms = if mutants::broken(Mutant::CampaignWithoutBackoff) {
+        let wait_ms = if mutant!(CampaignWithoutBackoff) {
             0
         } else {
             (CAMPAIGN_STEP_MS * (voters + 1 + 2 * rank) as u64) << failed.min(DOUBLINGS_MAX)

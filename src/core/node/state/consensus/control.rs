@@ -15,7 +15,6 @@ use crate::delays::{COMMIT_INDEX_WAIT_MS, PROPOSE_AGAIN_MS, RetryTimer};
 use crate::failover::controller::ControllerView;
 use crate::failover::speed::Steps;
 use crate::milestones::{self, DecisionMilestone, Milestone};
-use crate::mutants::{self, Mutant};
 use crate::node::state::{
     Action, Context, HandlerResult, REMEDY, VotingEligibilityChange, bad, consensus, speed, voter,
 };
@@ -45,7 +44,7 @@ pub fn on_raft_message(from: NodeId, message: RaftMessage, cx: &mut Context) -> 
         return Ok(());
     }
     let silent = voter::is_silent(cx);
-    let votes = Driver::is_about_votes(&message) && !mutants::broken(Mutant::UnprovedVotes);
+    let votes = Driver::is_about_votes(&message) && !mutant!(UnprovedVotes);
     if cx.voter.quarantined().is_some() || (silent && votes) {
         return Ok(());
     }
@@ -246,7 +245,7 @@ pub fn consider(command: Command, cx: &mut Context) {
 pub fn try_propose(command: &Command, cx: &mut Context) {
     // On a slow disk, each repetition would delay the next command by a record of the log.
     let is_in_log = unapplied_commands(cx).any(|earlier| is_repeated_by(&earlier, command));
-    if is_in_log && !mutants::broken(Mutant::ProposalsPileUp) {
+    if is_in_log && !mutant!(ProposalsPileUp) {
         return;
     }
     if let Err(error) = propose_here(command, cx) {
@@ -503,7 +502,7 @@ fn changes_members(command: &Command) -> bool {
 pub fn check_snapshot(message: &RaftMessage) -> Result<(), ImplausibleNumber> {
     let Some(snapshot) = &message.snapshot else { return Ok(()) };
     let place = SnapshotPlace::decode(&snapshot.data[..]).unwrap_or_default();
-    if place == SnapshotPlace::default() || mutants::broken(Mutant::FarIndexBelieved) {
+    if place == SnapshotPlace::default() || mutant!(FarIndexBelieved) {
         return Ok(());
     }
     let both = [

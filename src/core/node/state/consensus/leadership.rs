@@ -6,7 +6,6 @@ use super::backoff::CampaignBackoff;
 use crate::delays::{CAMPAIGN_STEP_MS, RetryTimer, YIELD_AGAIN_MS};
 use crate::failover::health::PeerLiveness;
 use crate::failover::speed::Steps;
-use crate::mutants::{self, Mutant};
 use crate::node::state::{Context, local_file, peers, speed, voter};
 use crate::raft::asks_for_vote;
 use crate::replication::quorum::majority;
@@ -56,7 +55,7 @@ pub(super) fn leave_dead_leader(message: &RaftMessage, cx: &mut Context) {
 pub(super) fn give_way(message: &RaftMessage, cx: &mut Context) {
     if cx.raft.driver.leader().is_none()
         && cx.raft.driver.is_from_better_candidate(message)
-        && !mutants::broken(Mutant::CandidatesCompete)
+        && !mutant!(CandidatesCompete)
         && cx.raft.backoff.give_way(cx.now)
     {
         cx.raft.driver.withdraw_candidacy();

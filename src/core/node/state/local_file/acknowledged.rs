@@ -13,8 +13,6 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-use crate::mutants;
-use crate::mutants::Mutant;
 use crate::node::state::Context;
 use crate::types::{Now, Seq};
 
@@ -59,8 +57,7 @@ impl AcknowledgedPosition {
 
 /// On a slave: takes the acknowledged position that the master has announced, as far as it is committed here.
 pub fn learn_acknowledged(announced: Seq, cx: &mut Context) {
-    let committed =
-        if mutants::broken(Mutant::AnnouncedBelieved) { announced } else { cx.file.committed };
+    let committed = if mutant!(AnnouncedBelieved) { announced } else { cx.file.committed };
     cx.acknowledged.upto = cx.acknowledged.upto.max(announced.min(committed));
 }
 

@@ -1,8 +1,6 @@
 //! Gives another node positions of the current file, to find the common point, and truncates the file to that point.
 
 use super::LocalFile;
-use crate::mutants;
-use crate::mutants::Mutant;
 use crate::node::state::{Context, DiskTaskPurpose, Event, VotingEligibilityChange, local_file};
 use crate::replication::points;
 use crate::storage::task::DiskTask;
@@ -24,7 +22,7 @@ impl LocalFile {
 /// reason.
 pub fn cut_back(point: Tip, whose: &str, cx: &mut Context) {
     let tip = cx.file.shelf.tip();
-    let known = if mutants::broken(Mutant::LocalNeverCut) {
+    let known = if mutant!(LocalNeverCut) {
         cx.file.committed.max(cx.acknowledged.upto())
     } else {
         cx.file.committed
@@ -70,7 +68,7 @@ pub fn cut_back(point: Tip, whose: &str, cx: &mut Context) {
     }
     cx.file.checker.truncated(point.seq);
     // The disk may still be writing transactions before the point. These are not durable yet.
-    if cx.file.durable.seq > point.seq && !mutants::broken(Mutant::CutStillDurable) {
+    if cx.file.durable.seq > point.seq && !mutant!(CutStillDurable) {
         cx.file.durable = point;
     }
     cx.file.held_nameless = None;

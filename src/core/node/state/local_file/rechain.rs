@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::mutants::{self, Mutant};
 use crate::shelf::{self, ChainSoFar, ParsedTx, Shelf};
 use crate::types::{Chain, Tip};
 
@@ -71,7 +70,7 @@ pub fn rechain_onto(
     bytes_max: u64,
     long_min: u64,
 ) -> Option<(Tip, u64, Bytes)> {
-    if next.is_restored() && !mutants::broken(Mutant::RestoreRechainsCommits) {
+    if next.is_restored() && !mutant!(RestoreRechainsCommits) {
         return give_up_onto(shelf, next, bytes_max);
     }
     let begin = next.tip().offset;

@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 
 use super::LocalFile;
 use crate::delays::{RetryTimer, SPACE_LIMIT_EVERY_MS};
-use crate::mutants::{self, Mutant};
 use crate::node::state::Context;
 use crate::policy::disk_space::FREE_BYTES_MIN;
 use crate::storage::reserve::{self, ELECTION_BYTES, RESERVE_BYTES};
@@ -144,5 +143,5 @@ fn end_offset_max(cx: &Context) -> Option<u64> {
 /// Whether this node has the space for `bytes` of transactions that a master has already appended.
 pub fn has_space_for_copy(bytes: u64, cx: &mut Context) -> bool {
     measure_space(bytes, cx);
-    bytes <= cx.file.bytes_until(ELECTION_BYTES) || mutants::broken(Mutant::FullSlaveTakes)
+    bytes <= cx.file.bytes_until(ELECTION_BYTES) || mutant!(FullSlaveTakes)
 }

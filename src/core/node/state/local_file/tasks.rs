@@ -9,7 +9,6 @@ use super::LocalFile;
 use crate::delays::{DISK_STUCK_MS, NOTE_SYNCED_MS};
 use crate::failover::speed::RecentDuration;
 use crate::milestones::{self, Milestone};
-use crate::mutants::{self, Mutant};
 use crate::node::state::{Context, Event, speed};
 use crate::shelf::ParsedTx;
 use crate::storage::task::DiskTask;
@@ -268,7 +267,7 @@ pub fn remove(names: Vec<String>, cx: &mut Context) {
 pub fn stuck_ms(cx: &Context) -> Option<u64> {
     let log_ms = cx.raft.persist_since().map_or(0, |since| cx.now.since_ms(since));
     let mut bytes_per_s_min = cx.setup.timing.disk_bytes_per_s_min;
-    if mutants::broken(Mutant::DiskStuckByClock) {
+    if mutant!(DiskStuckByClock) {
         bytes_per_s_min = u64::MAX;
     }
     let late_ms = cx.tasks.late_ms(cx.now, bytes_per_s_min);

@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 use super::followed_master;
 use crate::delays::RetryTimer;
 use crate::failover::flow::{DataExpectedFromMaster, LinkCheckInput, StallTimeouts};
-use crate::mutants::{self, Mutant};
 use crate::node::state::{Context, local_file, members, voter};
 use crate::policy::links::MemberConnectivity;
 use crate::replication::quorum::Durability;
@@ -116,7 +115,7 @@ fn need(id: NodeId, beat: &Beat, cx: &Context) -> DataExpectedFromMaster {
 fn send_keepalives(cx: &mut Context) {
     let is_due = cx.peers.checked.keepalive.take(KEEPALIVE_EVERY_MS, cx.now);
     for id in others(cx) {
-        let is_heard = super::is_heard(id, cx) || mutants::broken(Mutant::DeafPeerIgnored);
+        let is_heard = super::is_heard(id, cx) || mutant!(DeafPeerIgnored);
         let beat = cx.peers.health.beat(id).filter(|_| is_heard);
         // A peer of 0.3.0 would close the connection.
         let Some(flow) = beat.and_then(|beat| beat.flow.as_ref()) else { continue };
@@ -154,7 +153,6 @@ fn update_stalled(own: &Beat, cx: &mut Context) {
             _ => {}
         }
     }
-    cx.peers.checked.is_cut_off = is_cut_off && !mutants::broken(Mutant::StalledStaysInStep);
-    cx.peers.checked.stalled =
-        if mutants::broken(Mutant::StalledStaysInStep) { Vec::new() } else { stalled };
+    cx.peers.checked.is_cut_off = is_cut_off && !mutant!(StalledStaysInStep);
+    cx.peers.checked.stalled = if mutant!(StalledStaysInStep) { Vec::new() } else { stalled };
 }

@@ -2,7 +2,6 @@
 
 use super::is_accused;
 use crate::durus::RequestToMaster;
-use crate::mutants::{self, Mutant};
 use crate::node::state::Context;
 use crate::replication::requests::RequestEnvelope;
 use crate::types::{Epoch, NodeId};
@@ -10,12 +9,11 @@ use crate::types::{Epoch, NodeId};
 /// Whether this node is certain that it has promised `epoch`, and no newer one.
 pub fn confirms(epoch: Epoch, cx: &Context) -> bool {
     // A node that may have forgotten a newer promise must not confirm an older mastership.
-    let proved = !cx.voter.is_unproved() || mutants::broken(Mutant::UnprovedConfirms);
-    let sound = cx.voter.quarantined().is_none() || mutants::broken(Mutant::SuspectConfirms);
+    let proved = !cx.voter.is_unproved() || mutant!(UnprovedConfirms);
+    let sound = cx.voter.quarantined().is_none() || mutant!(SuspectConfirms);
     // A late request of an earlier epoch must not be answered for this one. The master may be the same process,
     // whose rounds begin again with each epoch.
-    let of_this_epoch =
-        epoch == cx.voter.promised() || mutants::broken(Mutant::ConfirmOfNewerEpoch);
+    let of_this_epoch = epoch == cx.voter.promised() || mutant!(ConfirmOfNewerEpoch);
     of_this_epoch && sound && proved && !is_accused(cx)
 }
 

@@ -17,7 +17,6 @@ use packmaster_proto::control::{Beat, PeerView, Replacements};
 use serde::{Deserialize, Serialize};
 
 use crate::delays::LEAD_FOR_STALE_MS;
-use crate::mutants::{self, Mutant};
 use crate::node::state::{Context, members, peers};
 use crate::types::NodeId;
 
@@ -36,7 +35,7 @@ pub(super) fn is_about_former_disk(beat: &Beat, view: &PeerView, cx: &Context) -
     if bound != Some(cx.setup.disk_uuid) || !has_same_rescues(beat, cx) {
         return false;
     }
-    if mutants::broken(Mutant::ClaimLapsesByIndex) {
+    if mutant!(ClaimLapsesByIndex) {
         return cx.raft.driver().applied() > beat.raft_applied;
     }
     outdates(cx.control.replacements(), me, &view.disk_uuid, beat.raft_applied)
@@ -122,7 +121,7 @@ fn has_same_rescues(beat: &Beat, cx: &Context) -> bool {
 }
 
 fn outdates(replacements: &Replacements, node: NodeId, disk: &[u8], applied: u64) -> bool {
-    replacements.outdates(node, disk, applied) && !mutants::broken(Mutant::StaleClaimBelieved)
+    replacements.outdates(node, disk, applied) && !mutant!(StaleClaimBelieved)
 }
 
 #[cfg(test)]

@@ -10,7 +10,6 @@ use super::Voter;
 use crate::admin::advice::begin_anew;
 use crate::control::EPOCH_MAX;
 use crate::failover::election::VoterPositionReport;
-use crate::mutants::{self, Mutant};
 use crate::node::state::{Context, Event, HandlerResult, consensus, voter};
 use crate::plausible::{EPOCH_AHEAD_MAX, ImplausibleNumber, within};
 use crate::replication::wire::{self, Position};
@@ -55,7 +54,7 @@ pub fn is_plausible_epoch(
     cx: &mut Context,
 ) -> bool {
     let ours = cx.voter.promised.max(cx.control.epoch());
-    let ahead = if mutants::broken(Mutant::FarEpochBelieved) { EPOCH_MAX } else { EPOCH_AHEAD_MAX };
+    let ahead = if mutant!(FarEpochBelieved) { EPOCH_MAX } else { EPOCH_AHEAD_MAX };
     let near = within(what, epoch.0, ours.0, ahead);
     if near.is_ok() && epoch.0 < EPOCH_MAX {
         return true;

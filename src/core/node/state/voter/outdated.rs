@@ -14,7 +14,6 @@
 use packmaster_proto::control::{Beat, OddityKind};
 
 use crate::control::is_successor;
-use crate::mutants::{self, Mutant};
 use crate::node::state::{
     Context, DiskTaskPurpose, OwnDiskTrust, VotingEligibilityChange, consensus, peers, voter,
 };
@@ -133,7 +132,7 @@ fn others_have_a_leader(cx: &Context) -> bool {
     let can_elect = cx.peers.health().elect_among(&others, most, silence_ms, cx.now);
     can_elect
         && others.iter().any(|id| peers::is_heard(*id, cx) && leads(id))
-        && !mutants::broken(Mutant::AmnesiacTakesPart)
+        && !mutant!(AmnesiacTakesPart)
 }
 
 #[cfg(test)]

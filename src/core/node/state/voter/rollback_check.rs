@@ -37,7 +37,6 @@ use packmaster_proto::control::{Beat, PeerView};
 use serde::{Deserialize, Serialize};
 
 use super::Voter;
-use crate::mutants::{self, Mutant};
 use crate::node::state::{
     Context, DiskTaskPurpose, OwnDiskTrust, REMEDY, VotingEligibilityChange, consensus, voter,
 };
@@ -79,7 +78,7 @@ impl Voter {
     }
 
     fn is_checking(&self) -> bool {
-        self.amnesia_check.is_some() && !mutants::broken(Mutant::AmnesiacTakesPart)
+        self.amnesia_check.is_some() && !mutant!(AmnesiacTakesPart)
     }
 }
 
@@ -88,8 +87,8 @@ pub fn is_accused(cx: &Context) -> bool {
     [PeerClaimKind::DiskForgotten, PeerClaimKind::Unsettled, PeerClaimKind::RaftLogForgotten]
         .iter()
         .any(|claim| cx.peers.claims().is_made(*claim, cx.now))
-        && !mutants::broken(Mutant::AmnesiacTakesPart)
-        && !mutants::broken(Mutant::AccusedTakesPart)
+        && !mutant!(AmnesiacTakesPart)
+        && !mutant!(AccusedTakesPart)
 }
 
 /// Whether this node must not send anything that counts: no vote, report, acknowledgement or confirmation.
@@ -144,7 +143,7 @@ pub fn on_view_of_me(from: NodeId, beat: &Beat, cx: &mut Context) {
         RollbackVerdict::Below(why) => {
             cx.peers.claims_mut().withdraw(from, PeerClaimKind::Unsettled);
             let stands = cx.peers.claims_mut().make(from, PeerClaimKind::DiskForgotten, cx.now);
-            if stands || mutants::broken(Mutant::ViewBelieved) {
+            if stands || mutant!(ViewBelieved) {
                 quarantine_amnesiac(&why, cx);
             }
         }
@@ -178,7 +177,7 @@ fn check_peer_view(
         return RollbackVerdict::Below(format!("{name} knows another disk under its id"));
     }
     if view.promised > promised {
-        if view.promised <= fenced || mutants::broken(Mutant::ViewBelieved) {
+        if view.promised <= fenced || mutant!(ViewBelieved) {
             return RollbackVerdict::Below(format!(
                 "{name} has heard that it promised epoch {}; its disk has {promised}",
                 view.promised
@@ -195,17 +194,14 @@ fn check_peer_view(
         // This uses the written position instead of the durable one: at a flip, the new file can be a few writes
         // behind the old one, which has what was acknowledged.
         && view.acked_seq > tip.0
-        && (cx.voter.recovering.is_none() || mutants::broken(Mutant::RecoveringAccused))
+        && (cx.voter.recovering.is_none() || mutant!(RecoveringAccused))
         && !cx.file.cutting()
-        && !mutants::broken(Mutant::LostAcknowledged);
+        && !mutant!(LostAcknowledged);
     if !below {
         return RollbackVerdict::Fine;
     }
     // A node remembers an acknowledgement only if its own file has the same chain there, or it is a witness.
-    if view.acked_seq > beat.written_seq
-        && !cx.control.is_witness(from)
-        && !mutants::broken(Mutant::ViewBelieved)
-    {
+    if view.acked_seq > beat.written_seq && !cx.control.is_witness(from) && !mutant!(ViewBelieved) {
         let (theirs, ours) = (view.acked_seq, beat.written_seq);
         if let Err(number) = within("seq that we had", theirs, ours, SEQ_AHEAD_MAX) {
             consensus::report_implausible(from, &number.to_string(), cx);
@@ -233,7 +229,7 @@ pub fn check_elected_on_me(cx: &mut Context) {
 /// Quarantines this node because its disk is missing something that it promised or acknowledged. `why` says what.
 pub fn quarantine_amnesiac(why: &str, cx: &mut Context) {
     let is_known = !matches!(cx.voter.trust, OwnDiskTrust::Sound | OwnDiskTrust::Suspected(_));
-    if is_known || mutants::broken(Mutant::AmnesiacTakesPart) {
+    if is_known || mutant!(AmnesiacTakesPart) {
         return;
     }
     let text = format!("this disk does not hold what this node has promised ({why}). {REMEDY}");
@@ -256,11 +252,10 @@ pub fn mark_amnesiac(cx: &mut Context) {
 pub fn poll_rollback_check(cx: &mut Context) {
     let Some(proof) = &cx.voter.amnesia_check else { return };
     let heard = |id: NodeId| id == cx.setup.id || proof.heard.contains_key(&id);
-    let heard_all = cx.control.members().all(|member| heard(member.id))
-        || mutants::broken(Mutant::ProvedUnheard);
+    let heard_all = cx.control.members().all(|member| heard(member.id)) || mutant!(ProvedUnheard);
     let applied = cx.raft.driver().applied();
-    let caught_up = proof.heard.values().all(|theirs| applied >= *theirs)
-        || mutants::broken(Mutant::ProvedWithoutLog);
+    let caught_up =
+        proof.heard.values().all(|theirs| applied >= *theirs) || mutant!(ProvedWithoutLog);
     let known = heard_all && caught_up;
     let silence_ms = cx.setup.timing.silence_ms;
     let waited = cx.now.since_ms(proof.since) >= silence_ms;
@@ -270,9 +265,9 @@ pub fn poll_rollback_check(cx: &mut Context) {
     let others: Vec<NodeId> =
         proof.heard.keys().copied().filter(|id| voters.contains(id)).collect();
     let mine = usize::from(voters.contains(&cx.setup.id));
-    let majority_heard = others.len() + mine >= most || mutants::broken(Mutant::ProvedByTimeAlone);
-    let is_needed = !cx.peers.health().elect_among(&others, most, silence_ms, cx.now)
-        || mutants::broken(Mutant::LogNotAwaited);
+    let majority_heard = others.len() + mine >= most || mutant!(ProvedByTimeAlone);
+    let is_needed =
+        !cx.peers.health().elect_among(&others, most, silence_ms, cx.now) || mutant!(LogNotAwaited);
     let waited_enough = waited && majority_heard && (caught_up || is_needed);
     if is_accused(cx) || !(known || waited_enough) {
         return;

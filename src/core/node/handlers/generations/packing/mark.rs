@@ -7,15 +7,14 @@ use roaring::RoaringTreemap;
 use super::{MarkState, is_due, restore, settled};
 use crate::control::{AUTOMATIC, Pack, PackMarkResult};
 use crate::delays::{PROPOSE_AGAIN_MS, RetryTimer};
-use crate::mutants::Mutant;
 use crate::node::handlers::generations::GenerationHandler;
 use crate::node::state::{
     Context, GenerationJob, JobDone, MastershipInfo, consensus, jobs, local_file,
 };
 use crate::pack::{Job, JobError, JobOutcome, MarkJob, MarkResult};
 use crate::replication::wire;
+use crate::shelf;
 use crate::types::Generation;
-use crate::{mutants, shelf};
 
 /// After this many extensions of the mark the pack is cancelled: clients relink objects faster than it can follow.
 const EXTENSIONS_MAX: u32 = 50;
@@ -96,7 +95,7 @@ impl GenerationHandler {
     }
 
     fn on_marked(&mut self, mut marked: MarkResult, extensions: u32, cx: &mut Context) {
-        let clean = || is_clean_after(&marked, cx) || mutants::broken(Mutant::MarkNotRechecked);
+        let clean = || is_clean_after(&marked, cx) || mutant!(MarkNotRechecked);
         match is_near(&marked, cx) && clean() {
             true => {
                 slog::info!(cx.log, "pack: marked"; "p" => marked.p.0, "f" => marked.f.0,
@@ -135,7 +134,7 @@ impl GenerationHandler {
         master: Option<MastershipInfo>,
     ) -> bool {
         let is_its = master.is_some_and(|master| master.epoch == pack.started_epoch);
-        if !is_its || mutants::broken(Mutant::LateSealBuilt) {
+        if !is_its || mutant!(LateSealBuilt) {
             return false;
         }
         !matches!(&self.pack.marking, MarkState::Done { p, f, .. }

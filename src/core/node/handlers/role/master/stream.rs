@@ -4,14 +4,13 @@ use bytes::Bytes;
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication as pb;
 
-use crate::mutants::Mutant;
 use crate::node::handlers::role::master::Master;
 use crate::node::state::{Context, local_file};
 use crate::replication::follower::{AppendPayload, NextAppend};
 use crate::replication::wire;
+use crate::shelf;
 use crate::shelf::ShelfError;
 use crate::types::{NodeId, Tip};
-use crate::{mutants, shelf};
 
 /// Bytes of transactions that are sent to one slave in one step. Its acknowledgements cause the next steps.
 const STEP_BYTES: u64 = 4 << 20;
@@ -111,7 +110,7 @@ impl Master {
             }
         };
         let upto = if data.is_empty() { prev } else { last_tip(prev.offset, &data) };
-        let commit = if mutants::broken(Mutant::LocalAnnounced) {
+        let commit = if mutant!(LocalAnnounced) {
             cx.file.committed().max(cx.acknowledged.upto())
         } else {
             cx.file.committed()

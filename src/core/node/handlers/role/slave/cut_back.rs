@@ -3,7 +3,6 @@
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication as pb;
 
-use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::Role;
 use crate::node::handlers::role::full_disks::take_space;
 use crate::node::handlers::role::slave::Slave;
@@ -34,9 +33,9 @@ impl Slave {
         let mismatch = wire::tip("newer mismatch", common.newer_mismatch.as_ref())?;
         // Both positions are compared with the present file. So a late message about an earlier state of the file cuts
         // nothing.
-        let ours = is_in_file(&point, cx)?
-            && (is_in_file(&mismatch, cx)? || mutants::broken(Mutant::LateMismatchTaken));
-        if !ours && !mutants::broken(Mutant::LateCutTaken) {
+        let ours =
+            is_in_file(&point, cx)? && (is_in_file(&mismatch, cx)? || mutant!(LateMismatchTaken));
+        if !ours && !mutant!(LateCutTaken) {
             return Ok(());
         }
         let mismatch = mismatch.seq;
