@@ -24,7 +24,8 @@ fn sources(dir: &Path) -> Vec<(PathBuf, String)> {
 /// The folders in the picture at the head of `ARCHITECTURE.md`, from top to bottom.
 fn picture() -> Vec<PathBuf> {
     let text = fs::read_to_string(root().join("src/ARCHITECTURE.md")).unwrap();
-    let (mut folders, mut above) = (Vec::new(), Vec::new());
+    let mut folders = Vec::new();
+    let mut above = Vec::new();
     for line in text.split("```").nth(1).expect("a picture").lines().skip(1) {
         let indent = line.chars().take_while(|c| !c.is_ascii_alphabetic()).count();
         let rest: String = line.chars().skip(indent).collect();
@@ -95,9 +96,11 @@ fn the_picture_is_the_tree() {
 #[test]
 fn imports_run_downward() {
     let folders = picture();
-    let (mut seen, mut wrong) = (0, Vec::new());
+    let mut seen = 0;
+    let mut wrong = Vec::new();
     for (place, folder) in folders.iter().enumerate() {
-        let (depth, parent) = (folder.iter().count(), folder.parent().unwrap());
+        let depth = folder.iter().count();
+        let parent = folder.parent().unwrap();
         if !folder.starts_with("src") || depth < 3 {
             continue;
         }
@@ -123,7 +126,8 @@ fn imports_run_downward() {
 /// A long-run test needs both the name prefix and the `ignore` attribute, or it runs in the wrong suite, or never.
 #[test]
 fn tests_of_the_long_run_have_its_name_and_are_ignored() {
-    let (name, mark) = (concat!("fn long_", "run_"), concat!("#[ignore = ", "\"the long run\"]"));
+    let name = concat!("fn long_", "run_");
+    let mark = concat!("#[ignore = ", "\"the long run\"]");
     let mut count = 0;
     for (file, text) in ["src", "cluster-tests"].iter().flat_map(|dir| sources(Path::new(dir))) {
         let code = text.lines().map(str::trim).filter(|line| *line != "#[test]");

@@ -144,7 +144,8 @@ impl ClusterClockEstimator {
 
     /// Compares the voters' clocks, and chooses one to use. `last_us` is the time of this node's newest transaction.
     pub fn compare(&mut self, me: NodeId, voters: &[NodeId], last_us: u64) {
-        let (now, own) = (self.own, offset(self.own));
+        let now = self.own;
+        let own = offset(self.own);
         self.compared = Some(now);
         self.others.retain(|_, (_, at)| now.since_ms(*at) < SAMPLE_VALID_MS);
         let clock_of =
@@ -190,7 +191,8 @@ impl ClusterClockEstimator {
 
     /// The creation time to record for something new. A recent backward jump of the clock does not make it look older.
     pub fn birth_us(&self) -> u64 {
-        let (now, jumped) = (self.now(), self.filter.filter(|filter| filter.jump.is_some()));
+        let now = self.now();
+        let jumped = self.filter.filter(|filter| filter.jump.is_some());
         now.wall_us.max(jumped.map_or(0, |filter| wall_us(filter.believed, now)))
     }
 

@@ -215,7 +215,8 @@ fn the_walks_name_what_is_there() {
     files_below(&src, &mut files);
     // Every other piece stands between backticks.
     let pieces: Vec<&str> = text.split('`').collect();
-    let (mut named, mut missing) = (0, Vec::new());
+    let mut named = 0;
+    let mut missing = Vec::new();
     for (nth, path) in pieces.iter().enumerate().skip(1).step_by(2) {
         if !path.ends_with(".rs") {
             continue;

@@ -134,7 +134,8 @@ impl Reader {
             0x8e | 0x96 => Value::Bytes(input.sized(8)?.to_vec()),
             b'c' => Value::Plain(format!("{}.{}", input.line()?, input.line()?)),
             0x93 => {
-                let (name, module) = (self.pop()?, self.pop()?);
+                let name = self.pop()?;
+                let module = self.pop()?;
                 let word = |id| self.text(id).trim_matches('\'').to_owned();
                 Value::Plain(format!("{}.{}", word(module), word(name)))
             }
@@ -165,7 +166,8 @@ impl Reader {
                 return self.extend(values);
             }
             b's' => {
-                let (value, key) = (self.pop()?, self.pop()?);
+                let value = self.pop()?;
+                let key = self.pop()?;
                 return self.put(vec![(key, value)]);
             }
             b'u' => {
@@ -173,11 +175,14 @@ impl Reader {
                 return self.put(pairs(values));
             }
             b'R' | 0x81 => {
-                let (with, made_by) = (self.pop()?, self.pop()?);
+                let with = self.pop()?;
+                let made_by = self.pop()?;
                 self.object(made_by, with)
             }
             0x92 => {
-                let (named, with, made_by) = (self.pop()?, self.pop()?, self.pop()?);
+                let named = self.pop()?;
+                let with = self.pop()?;
+                let made_by = self.pop()?;
                 Value::Object { made_by, with: vec![with, named], states: Vec::new() }
             }
             b'o' => {

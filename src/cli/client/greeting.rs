@@ -88,7 +88,9 @@ impl<'a> GreetingRace<'a> {
     pub(super) fn next(&mut self, troubles: &mut Vec<String>) -> Option<(String, Stream)> {
         loop {
             if let Some(node) = self.waiting.pop_front() {
-                let (ends, deadline, address) = (self.ends.0.clone(), self.deadline, node.clone());
+                let ends = self.ends.0.clone();
+                let deadline = self.deadline;
+                let address = node.clone();
                 let client = self.client.clone();
                 self.under_way.push(node);
                 thread::spawn(move || {

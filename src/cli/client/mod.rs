@@ -266,7 +266,9 @@ impl Client {
     fn ask_all(&self, verb: &Verb) -> Vec<serde_json::Value> {
         let (answers, answered) = mpsc::channel();
         for node in &self.nodes {
-            let (client, verb, answers) = (self.only(node), verb.clone(), answers.clone());
+            let client = self.only(node);
+            let verb = verb.clone();
+            let answers = answers.clone();
             // Fails if the caller no longer waits.
             thread::spawn(move || _ = answers.send(client.raw(verb)));
         }
@@ -285,7 +287,8 @@ impl Client {
     fn reply_to(&self, verb: Verb, changes: bool) -> Result<AdminReply, Failure> {
         let deadline = Instant::now() + self.timeout;
         let mut troubles = Vec::new();
-        let (mut silent, mut ignorant) = (false, None);
+        let mut silent = false;
+        let mut ignorant = None;
         let mut greeted = GreetingRace::new(self, deadline);
         while let Some((node, stream)) = greeted.next(&mut troubles) {
             match self.ask_one(stream, verb.clone(), changes, deadline) {

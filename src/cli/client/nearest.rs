@@ -122,7 +122,8 @@ fn why_silent(home: &EnrolmentDirectory) -> String {
     if let Some(notice) = home.removal_notice() {
         return notice;
     }
-    let (title, unit) = (printable(&home.title()), SystemdUnit::of(home));
+    let title = printable(&home.title());
+    let unit = SystemdUnit::of(home);
     let state = unit.as_ref().and_then(|unit| unit.state().ok());
     let reason = state.as_ref().map_or(String::new(), |state| printable(&state.text));
     match unit {

@@ -65,8 +65,9 @@ fn replace(client: &Client, force: bool) -> Result<Replacement, Failure> {
             quoted(role)
         );
     }
-    let (old, mut shown, mut since) =
-        (authority.fingerprint.clone(), String::new(), Instant::now());
+    let old = authority.fingerprint.clone();
+    let mut shown = String::new();
+    let mut since = Instant::now();
     let is_done = |authority: &AuthorityStatus| {
         let is_certified = authority.not_certified.iter().all(|name| left_behind.contains(name));
         authority.fingerprint != old
@@ -88,7 +89,8 @@ fn replace(client: &Client, force: bool) -> Result<Replacement, Failure> {
             Err(_) => {}
         }
         if authority.changing && left_behind.is_empty() && step(&authority) != shown {
-            (shown, since) = (step(&authority), Instant::now());
+            shown = step(&authority);
+            since = Instant::now();
             errln!("{shown}");
         }
     }

@@ -118,7 +118,8 @@ pub(super) fn run(
 }
 
 fn write(client: &Client, args: &Args, output: OutputFormat) -> Result<CtlOutput, Failure> {
-    let (dest, transfer) = (&args.dest, BackupTransfer::new(client, args.state));
+    let dest = &args.dest;
+    let transfer = BackupTransfer::new(client, args.state);
     if dest == Path::new(OUT) {
         if args.retention.is_given() {
             return Err(refused("--keep needs a directory, and - is standard output"));

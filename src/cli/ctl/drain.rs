@@ -39,7 +39,8 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     if args.undo {
         return Ok(done(reply));
     }
-    let (started, mut answer) = (Instant::now(), None);
+    let started = Instant::now();
+    let mut answer = None;
     let mut patience = client.timeout();
     while started.elapsed() < patience {
         if let Ok(status) = client.status() {

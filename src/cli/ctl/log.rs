@@ -83,7 +83,8 @@ pub(super) fn run(
             Vec::from_iter(sources.iter_mut().map(|source| scope.spawn(|| source.read())));
         threads.into_iter().map(|thread| thread.join().expect("reading does not panic")).collect()
     });
-    let (mut lines, mut notes) = (Vec::new(), Vec::new());
+    let mut lines = Vec::new();
+    let mut notes = Vec::new();
     let answered = Vec::from_iter(results.iter().map(Result::is_ok));
     for (source, result) in sources.iter().zip(results) {
         match result {
@@ -157,7 +158,8 @@ impl NodeLogReader {
             self.level = None;
         }
         let excerpt: Excerpt = self.client.read(Verb::ReadLog(self.wanted.clone()))?;
-        (self.wanted.process, self.wanted.next) = (excerpt.process, excerpt.next);
+        self.wanted.process = excerpt.process;
+        self.wanted.next = excerpt.next;
         self.wanted.lines = u32::MAX;
         Ok(excerpt)
     }

@@ -204,8 +204,8 @@ pub(super) fn run(
         Verb::List => list(client),
         Verb::Add(AddArgs { common, peer, role }) => {
             let (node, dry_run, reason) = common.fields();
-            let (peer, role) =
-                (peer.clone().unwrap_or_default(), role.map(word_of).unwrap_or_default());
+            let peer = peer.clone().unwrap_or_default();
+            let role = role.map(word_of).unwrap_or_default();
             let add = admin::AddMember { node, peer, dry_run, role, reason };
             let reply = request(client, Request::AddMember(add), common.wait)?;
             follow(client, common, reply, "is a member and in sync", has_settled)
@@ -333,7 +333,9 @@ fn follow(
         return Ok(answer);
     }
     errln!("{}", answer.text);
-    let (mut heard, mut shown, mut last) = (Instant::now(), Instant::now(), String::new());
+    let mut heard = Instant::now();
+    let mut shown = Instant::now();
+    let mut last = String::new();
     let mut disk_checked = Instant::now();
     loop {
         if let Ok(status) = client.status() {
@@ -352,7 +354,8 @@ fn follow(
             let line = row.map(|row| progress(row, &status));
             if let Some(line) = line.filter(|line| *line != last && shown.elapsed() >= SHOW_EVERY) {
                 errln!("{line}");
-                (shown, last) = (heard, line);
+                shown = heard;
+                last = line;
             }
         }
         if heard.elapsed() > client.timeout().max(Duration::from_secs(1)) {

@@ -75,14 +75,16 @@ pub(super) fn run(client: &Client, verb: &Verb) -> Result<CtlOutput, Failure> {
 
 /// The files that all answering nodes have set aside, and why the other nodes could not be asked.
 fn all(client: &Client) -> Result<(Vec<OrphanFileOnNode>, Vec<String>), Failure> {
-    let (mut orphans, mut troubles) = (Vec::new(), Vec::new());
+    let mut orphans = Vec::new();
+    let mut troubles = Vec::new();
     for row in &client.status()?.nodes {
         let address = &row.addresses.peer;
         let own = client.only(address);
         match own.look(Ask::ListFiles(ListFiles { orphans: true, ..ListFiles::default() })) {
             Ok(reply) => {
                 for OfferedFile { name, len, .. } in reply.files {
-                    let (node, address) = (row.name.clone(), address.clone());
+                    let node = row.name.clone();
+                    let address = address.clone();
                     orphans.push(OrphanFileOnNode { node, address, name, len, cut: None });
                 }
             }
@@ -98,7 +100,8 @@ impl OrphanFileOnNode {
     }
 
     fn read(&self, client: &Client, offset: u64, len: u32) -> Result<Vec<u8>, Failure> {
-        let (file, orphan) = (0, self.name.clone());
+        let file = 0;
+        let orphan = self.name.clone();
         let read = Ask::ReadFile(ReadFile { file, offset, len, orphan });
         Ok(client.only(&self.address).look(read)?.data.into())
     }
@@ -161,7 +164,8 @@ fn list(client: &Client) -> Result<CtlOutput, Failure> {
     table.load_preset(comfy_table::presets::NOTHING);
     table.set_header(["NODE", "NAME", "BYTES", "KEPT", "WHAT"]);
     for orphan in &orphans {
-        let (name, kept) = (orphan.short().to_owned(), time(orphan).unwrap_or_default());
+        let name = orphan.short().to_owned();
+        let kept = time(orphan).unwrap_or_default();
         table.add_row([orphan.node.clone(), name, orphan.len.to_string(), kept, orphan.why()]);
     }
     let mut text = if orphans.is_empty() {
@@ -208,7 +212,8 @@ fn find(client: &Client, name: &str) -> Result<(OrphanFileOnNode, OrphanFileHead
 fn show(client: &Client, name: &str) -> Result<CtlOutput, Failure> {
     let (orphan, cut) = find(client, name)?;
     let bytes = orphan.transactions(client, &cut)?;
-    let (mut text, mut rows) = (String::new(), Vec::new());
+    let mut text = String::new();
+    let mut rows = Vec::new();
     for transaction in split_transactions(&bytes) {
         let parsed = transaction.and_then(|bytes| Ok((bytes, parse(bytes)?)));
         let (bytes, tx) = match parsed {
@@ -252,7 +257,8 @@ fn export(client: &Client, name: &str, dest: &Path) -> Result<CtlOutput, Failure
         });
         match taken {
             Ok(report) => {
-                let (file, seq) = (quoted(&dest.display().to_string()), cut.to);
+                let file = quoted(&dest.display().to_string());
+                let seq = cut.to;
                 let text = format!(
                     "{file}: the database as {} had it at seq {seq}, {} bytes. To compare it with the present one:\n\
                      next: packmaster ctl backup today.durus\n\

@@ -79,7 +79,8 @@ struct PackProgressWatcher {
 impl PackProgressWatcher {
     fn new(before: Status) -> PackProgressWatcher {
         let bar = ProgressBar::new_spinner().with_style(style("{msg}"));
-        let (decisions, now) = (before.decisions, Instant::now());
+        let decisions = before.decisions;
+        let now = Instant::now();
         PackProgressWatcher { before, decisions, news: now, shown: String::new(), said: now, bar }
     }
 
@@ -130,7 +131,8 @@ impl PackProgressWatcher {
     }
 
     fn success(&self, client: &Client, now: &Status) -> CtlOutput {
-        let (old, new) = (file_bytes(&self.before), file_bytes(now));
+        let old = file_bytes(&self.before);
+        let new = file_bytes(now);
         let generation = generation(now);
         let waited_ms = clients_waited_ms(client, now.epoch);
         let mut text = format!(
@@ -179,14 +181,16 @@ impl PackProgressWatcher {
         // The pack is alive as long as a status shows it.
         self.news = Instant::now();
         if !self.bar.is_hidden() {
-            let (line, nodes) = (render::pack_line(pack), render::pack_nodes(pack));
+            let line = render::pack_line(pack);
+            let nodes = render::pack_nodes(pack);
             self.bar.set_message(format!("{line}{nodes}"));
             return;
         }
         let phases: Vec<&str> = pack.nodes.iter().map(|node| node.phase.as_str()).collect();
         let shown = format!("{} {}", pack.phase, phases.join(" "));
         if self.shown != shown || self.said.elapsed() >= LINE_EVERY {
-            (self.shown, self.said) = (shown, Instant::now());
+            self.shown = shown;
+            self.said = Instant::now();
             errln!("{}: {}", pack.phase, render::pack_nodes_line(pack));
         }
     }

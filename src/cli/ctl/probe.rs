@@ -66,7 +66,8 @@ fn for_balancers(
     client: &Client,
     question: fn(&Status) -> Judgement,
 ) -> Result<CtlOutput, Failure> {
-    let (began, limit) = (Instant::now(), Duration::from_millis(CUT_OFF_MS));
+    let began = Instant::now();
+    let limit = Duration::from_millis(CUT_OFF_MS);
     let may_wait = Duration::from_millis(SWITCH_PATIENCE_MS).min(client.timeout() / 2);
     loop {
         let status = match client.within(limit.saturating_sub(began.elapsed())).status() {

@@ -61,7 +61,8 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     }
     // Other nodes may learn of the change a moment later than the leader, so ctl waits until a status shows it. A
     // target that lacks much data catches up first. ctl waits as long as the leader reports progress.
-    let (mut heard, mut said) = (started, false);
+    let mut heard = started;
+    let mut said = false;
     while heard.elapsed() < client.timeout() {
         // An immediate status request would arrive in the middle of the election, and prolong it.
         std::thread::sleep(POLL);

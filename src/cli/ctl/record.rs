@@ -37,7 +37,8 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     let path =
         args.to.clone().unwrap_or_else(|| format!("{}.rec", node.name.replace('/', "_")).into());
     create(&path)?.write_all(&recording).map_err(refused)?;
-    let (file, bytes) = (path.to_string_lossy(), recording.len());
+    let file = path.to_string_lossy();
+    let bytes = recording.len();
     let text = format!(
         "Saved {bytes} bytes of {}. To read them: packmaster replay {}",
         node.name,
@@ -65,7 +66,8 @@ pub(super) fn client_of(client: &Client, status: &Status, node: &NodeStatus) -> 
 }
 
 pub(super) fn fetch(node: &Client) -> Result<Vec<u8>, Failure> {
-    let (mut recording, mut file) = (String::new(), Vec::new());
+    let mut recording = String::new();
+    let mut file = Vec::new();
     loop {
         let reply = node.look(Verb::Record(Record { recording, offset: file.len() as u64 }))?;
         if reply.data.is_empty() {

@@ -76,7 +76,8 @@ fn show(found: &SearchResult) -> Result<CtlOutput, Failure> {
     for SilentNode { name, why, .. } in &found.unread {
         let _ = write!(text, "\n{name} is running, but cannot be asked: {why}");
     }
-    let (mut loss, mut next) = (serde_json::Value::Null, None);
+    let mut loss = serde_json::Value::Null;
+    let mut next = None;
     let best = remains.best_member();
     let tip = best.and_then(|best| best.tip).unwrap_or_default();
     text += &orphans_after(remains, tip.seq);
@@ -116,7 +117,8 @@ fn show(found: &SearchResult) -> Result<CtlOutput, Failure> {
                     write!(text, "\nStop {} first, and run this command on its host.", best.name);
             }
             let _ = write!(text, "\nnext: {command}");
-            (loss, next) = (lost.json(), Some(command));
+            loss = lost.json();
+            next = Some(command);
         }
     }
     let survivors: Vec<_> = remains.survivors.iter().map(row).collect();

@@ -116,7 +116,8 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
         .change(Verb::Restore(Restore { source: Some(planned.source()), ..Restore::default() }))?;
     let (text, generation) =
         follow(client, known, &interrupt).map_err(|failure| planned.with_way_out(failure))?;
-    (json["generation"], json["message"]) = (generation.into(), text.clone().into());
+    json["generation"] = generation.into();
+    json["message"] = text.clone().into();
     errln!(
         "The previous state is kept for a day. `packmaster ctl restore --release` frees its disk space earlier."
     );
@@ -172,7 +173,8 @@ fn follow(
     known: u64,
     interrupt: &InterruptGuard,
 ) -> Result<(String, u64), Failure> {
-    let (mut told, mut heard) = (Instant::now(), Instant::now());
+    let mut told = Instant::now();
+    let mut heard = Instant::now();
     let mut is_cancelling = false;
     loop {
         match client.status().and_then(|status| Ok((client.history(0)?, status))) {

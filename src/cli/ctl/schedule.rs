@@ -22,7 +22,8 @@ pub struct PromoteScheduleArgs {
 impl PromoteScheduleArgs {
     /// The request that schedules or cancels a promote. `None` if the promote is to begin now.
     pub(super) fn request(&self, node: &str, dry_run: bool, reason: &str) -> Option<Verb> {
-        let (at_wall_us, cancel) = (self.at.unwrap_or(0), self.cancel);
+        let at_wall_us = self.at.unwrap_or(0);
+        let cancel = self.cancel;
         let request = SchedulePromote {
             node: node.into(),
             at_wall_us,

@@ -53,7 +53,8 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
         serde_json::from_slice(&client.change(Verb::Top(Top { for_ms: args.for_ms }))?.json)
             .map_err(refused)
     };
-    let (mut tops, mut missing) = (Vec::new(), Vec::new());
+    let mut tops = Vec::new();
+    let mut missing = Vec::new();
     thread::scope(|scope| {
         let serving = status.nodes.iter().filter(|node| !node.is(NodeRole::Witness));
         let asked: Vec<_> = serving.map(|node| (node, scope.spawn(|| ask(node)))).collect();

@@ -71,7 +71,8 @@ pub(super) fn run(client: &Client, &Args { seq, dry_run }: &Args) -> Result<CtlO
     if !dry_run {
         commit(&undo, &mut session)?;
     }
-    let (time, done) = (rfc3339(undo.time_us), if dry_run { "would be" } else { "is" });
+    let time = rfc3339(undo.time_us);
+    let done = if dry_run { "would be" } else { "is" };
     let line = |(oid, object): (&Oid, &ObjectBeforeAndAfter)| {
         format!(
             "oid {oid}, {}: {}",

@@ -108,7 +108,8 @@ fn check(status: &Status, program: &str) -> UpgradeCheckReport {
 
 /// Why the program cannot run beside this node, or in its place.
 fn incompatibility(node: &NodeStatus, program: &str) -> Option<String> {
-    let (name, version) = (&node.name, printable(&node.version));
+    let name = &node.name;
+    let version = printable(&node.version);
     if version.is_empty() {
         // A node whose version is unknown is reported by `trouble`.
         return None;

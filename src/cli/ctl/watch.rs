@@ -104,7 +104,8 @@ fn ask(client: &Client, tell: &SyncSender<WatchEvent>) -> Option<()> {
 
 fn show(mut terminal: DefaultTerminal, news: &Receiver<WatchEvent>) -> io::Result<()> {
     let mut watched = ScreenState::default();
-    let (mut answered, mut sampled) = (Instant::now(), Instant::now());
+    let mut answered = Instant::now();
+    let mut sampled = Instant::now();
     loop {
         while sampled.elapsed() >= Duration::from_secs(1) {
             sampled += Duration::from_secs(1);
@@ -140,7 +141,8 @@ impl ScreenState {
         if let Some(newest) = self.latencies.front_mut() {
             *newest = slowest.max(*newest);
         }
-        (self.status, self.failure) = (Some(status), None);
+        self.status = Some(status);
+        self.failure = None;
     }
 
     /// Returns false to quit. No key changes the cluster.

@@ -185,7 +185,9 @@ fn measure(args: &Args, clients: Vec<Socket>, oids: &[u64]) -> Result<(BenchMeas
     let mut total = BenchMeasurements::new()?;
     let mut seconds = 0.0;
     std::thread::scope(|scope| -> Result<()> {
-        let (stop, requests, all) = (&stop, &requests, &all);
+        let stop = &stop;
+        let requests = &requests;
+        let all = &all;
         let workers: Vec<_> = share(args, clients, oids)
             .into_iter()
             .map(|(sockets, mut mine)| {
@@ -228,7 +230,8 @@ fn share<'a>(
     clients: Vec<Socket>,
     oids: &'a [u64],
 ) -> Vec<(Vec<Socket>, Vec<RequestGenerator<'a>>)> {
-    let (count, threads) = (clients.len(), threads(clients.len()));
+    let count = clients.len();
+    let threads = threads(clients.len());
     let mut shares: Vec<_> = (0..threads).map(|_| (Vec::new(), Vec::new())).collect();
     for (nth, socket) in clients.into_iter().enumerate() {
         // The objects that only this client stores.

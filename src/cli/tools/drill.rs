@@ -133,7 +133,8 @@ fn take_steps(
 ) -> Report {
     let began = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
     let clock = Instant::now();
-    let (mut steps, mut verdict) = (Vec::new(), DrillVerdict::Passed);
+    let mut steps = Vec::new();
+    let mut verdict = DrillVerdict::Passed;
     for (index, step) in STEPS.iter().enumerate() {
         let _ = write!(std::io::stderr(), "{:2}/{} {:20} ", index + 1, STEPS.len(), step.name);
         let report = take_step(&mut drill, step);
@@ -165,7 +166,8 @@ fn take_steps(
 }
 
 fn take_step(drill: &mut Drill, step: &Step) -> StepReport {
-    let (from, began) = (drill.clients.checked_until, Instant::now());
+    let from = drill.clients.checked_until;
+    let began = Instant::now();
     let mut what_happened = None;
     let mut result = drill.spread_clients().and_then(|()| {
         what_happened = Some((step.run)(drill)?);

@@ -86,7 +86,8 @@ pub fn fitted_in_groups(program: Command, groups: &[Group], ctl_groups: &[Group]
 
 /// Joins the lines of a sentence, which clap then breaks. Examples are broken here, so that they can still be pasted.
 fn reflowed(text: &str) -> String {
-    let (mut out, mut in_examples) = (String::new(), false);
+    let mut out = String::new();
+    let mut in_examples = false;
     for line in text.lines() {
         let heading = line.split_once(": ").filter(|_| line.starts_with("Example"));
         in_examples = heading.is_some() || in_examples && line.starts_with(' ');

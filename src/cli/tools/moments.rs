@@ -78,8 +78,8 @@ pub(crate) fn future_us(text: &str) -> Result<u64> {
 }
 
 fn repeated(text: &str, time: u64, now: u64) -> u64 {
-    let (distance, side) =
-        (seconds(now.abs_diff(time) / 1000), if time > now { "from now" } else { "ago" });
+    let distance = seconds(now.abs_diff(time) / 1000);
+    let side = if time > now { "from now" } else { "ago" };
     errln!("{text:?} means {}, which is {distance} {side}", written(time));
     time
 }

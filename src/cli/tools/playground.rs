@@ -246,7 +246,8 @@ impl Supervisor<'_> {
         if let Some(how) = node.newly_dead()? {
             let name = &node.plan.name;
             if !self.opened && !node.removed {
-                let (log, last) = (node.plan.log.display(), node.last_words());
+                let log = node.plan.log.display();
+                let last = node.last_words();
                 anyhow::bail!(
                     "{name} died during the start ({how}). The end of its log {log}:\n{last}"
                 );

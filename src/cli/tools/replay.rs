@@ -51,7 +51,9 @@ pub fn trace(file: Vec<u8>, all: bool, to: &mut dyn Write) -> anyhow::Result<Out
         "Recording of {}, packmaster {}, saved on {}",
         head.node, head.version, head.reason
     ));
-    let ((lines, logged), mut times, mut previous) = (channel(), None, String::new());
+    let (lines, logged) = channel();
+    let mut times = None;
+    let mut previous = String::new();
     let level = if all { Level::Debug } else { Level::Info };
     let log = Logger::root(LogLineDrain(lines).filter_level(level).ignore_res(), o!());
     let time = |wall_us| rfc3339(wall_us).unwrap_or_default();

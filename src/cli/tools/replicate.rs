@@ -278,8 +278,8 @@ fn prepare(args: &Args) -> anyhow::Result<(Replica, Option<Archiver>)> {
 /// A text that changes with each write to the file. It includes the ctime, since a program can set the mtime back.
 fn stamp(file: &Path) -> Option<String> {
     let meta = file.metadata().ok()?;
-    let (changed, modified) =
-        ((meta.ctime(), meta.ctime_nsec()), (meta.mtime(), meta.mtime_nsec()));
+    let changed = (meta.ctime(), meta.ctime_nsec());
+    let modified = (meta.mtime(), meta.mtime_nsec());
     Some(format!(
         "{}:{}:{}.{}:{}.{}",
         meta.ino(),

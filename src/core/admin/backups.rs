@@ -65,7 +65,9 @@ pub(super) fn backups(view: &ClusterView) -> Backups {
     let archive = view.state.settings.get(ARCHIVE_URL).map(|url| {
         let mut report = newest_report(view).cloned().unwrap_or_default();
         if !report.missing.is_empty() {
-            (report.current_wall_us, report.first_wall_us, report.verified_wall_us) = (0, 0, 0);
+            report.current_wall_us = 0;
+            report.first_wall_us = 0;
+            report.verified_wall_us = 0;
         }
         let archiver = view.state.archiver.and_then(|archiver| view.member(NodeId(archiver.node)));
         ArchiveStatus {

@@ -37,7 +37,8 @@ pub(super) fn certificate(view: &ClusterView, id: NodeId) -> Option<CertificateS
     let seconds = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
     let days_left = days_left(seconds(told.expires_s), seconds(view.now_wall_us / 1_000_000));
     let given = |text: &str| Some(printable(text)).filter(|text| !text.is_empty());
-    let (unused, limited_by) = (given(&told.unused), given(&told.limited_by));
+    let unused = given(&told.unused);
+    let limited_by = given(&told.limited_by);
     let mut wrong = Vec::new();
     if told.revoked {
         wrong.push("was revoked, so the other nodes refuse new connections".to_owned());

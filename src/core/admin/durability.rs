@@ -97,7 +97,8 @@ impl DurabilityStatus {
             out += &format!("risk    durability {setting}: {}\n", self.permits);
         }
         if self.only_on_master > 0 {
-            let (count, ms) = (self.only_on_master, self.only_on_master_ms);
+            let count = self.only_on_master;
+            let ms = self.only_on_master_ms;
             out += &format!(
                 "        {count} transactions are only on the master now, the oldest for {ms} ms\n"
             );

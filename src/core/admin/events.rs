@@ -132,7 +132,8 @@ impl EventDetector {
         }
         // A master that is cut off knows of no Raft leader.
         let own = status.own().filter(|_| status.master.is_some() && status.raft_leader.is_some());
-        let (me, role) = (&status.answered_by, own.map_or("none", |own| &own.role));
+        let me = &status.answered_by;
+        let role = own.map_or("none", |own| &own.role);
         let event = |kind, node, state, text| event(status, kind, node, state, text, now);
         let of_role =
             event(EventKind::Role, Some(me), role, format!("the role of {me} is now: {role}"));
@@ -230,8 +231,9 @@ impl EventDetector {
             (EventKind::Promote, Some(node)) => format!("{node} is master in epoch {epoch}"),
             _ => format!("{what}: {why}"),
         };
-        let (id, time, epoch) =
-            (format!("{}-{epoch}-{number}", status.cluster), time.clone(), *epoch);
+        let id = format!("{}-{epoch}-{number}", status.cluster);
+        let time = time.clone();
+        let epoch = *epoch;
         Some(Event { id, time, epoch, ..event(status, kind, node.as_ref(), state, text, now) })
     }
 }
@@ -261,7 +263,8 @@ fn event(
     text: String,
     now: Now,
 ) -> Event {
-    let (cluster, seen_by) = (status.cluster.clone(), status.answered_by.clone());
+    let cluster = status.cluster.clone();
+    let seen_by = status.answered_by.clone();
     Event {
         id: format!(
             "{cluster}-{seen_by}-{}-{}-{}",

@@ -76,13 +76,15 @@ pub fn data_reply(id: u64, data: &impl serde::Serialize) -> AdminReply {
 
 /// The answer to a request that succeeded. `json` is its data, or empty.
 pub fn done_reply(id: u64, message: String, json: Vec<u8>) -> AdminReply {
-    let (outcome, json) = (Outcome::Done.into(), json.into());
+    let outcome = Outcome::Done.into();
+    let json = json.into();
     AdminReply { id, outcome, message, json, ..AdminReply::default() }
 }
 
 /// The answer to a request that failed, with the reason and the remedy.
 pub fn refusal(id: u64, message: impl Into<String>) -> AdminReply {
-    let (outcome, message) = (Outcome::Refused.into(), message.into());
+    let outcome = Outcome::Refused.into();
+    let message = message.into();
     AdminReply { id, outcome, message, ..AdminReply::default() }
 }
 

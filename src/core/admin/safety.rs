@@ -240,7 +240,8 @@ pub(super) fn if_master_died(view: &ClusterView) -> IfMasterDied {
 
 /// Whether broken links leave no node that reaches a majority in Raft.
 fn is_split_without(view: &ClusterView, master: Option<NodeId>) -> bool {
-    let (broken, all) = (view.broken_links(), view.raft_voters());
+    let broken = view.broken_links();
+    let all = view.raft_voters();
     let left = || all.iter().copied().filter(|id| Some(*id) != master && view.takes_part(*id));
     let reaches = |one: NodeId| {
         left().filter(|other| !broken.contains(&[one.min(*other), one.max(*other)])).count()

@@ -376,7 +376,8 @@ fn of_master(view: &ClusterView, master: NodeId) -> String {
     } else if view.is_master_stalled() {
         format!("{name} is master, but cannot exchange data with a majority of the voters")
     } else {
-        let (have, need) = (view.in_step_voters().len(), view.majority());
+        let have = view.in_step_voters().len();
+        let need = view.majority();
         format!("{name} is master, but only {have} of the {need} voters that it needs are in sync")
     }
 }

@@ -37,7 +37,8 @@ pub fn advice(line: &str, width: usize) -> String {
         return line + "\n";
     }
     let (command, why) = split_advice(&line);
-    let (mut outside, comment) = (outside_quotes(), format!("{INDENT}# "));
+    let mut outside = outside_quotes();
+    let comment = format!("{INDENT}# ");
     fill(command.split(|c| outside(c) && c == ' '), " \\", &format!("{INDENT}  "), width)
         + &fill(format!("{comment}{why}").split(' '), "", &comment, width)
 }
@@ -45,7 +46,8 @@ pub fn advice(line: &str, width: usize) -> String {
 /// An indented command that can be pasted into a shell, after its comment if it has one.
 pub fn example(line: &str, width: usize) -> String {
     let (command, comment) = line.trim().split_once(" # ").unwrap_or((line.trim(), ""));
-    let (command, mut outside) = (format!("  {}", command.trim_end()), outside_quotes());
+    let command = format!("  {}", command.trim_end());
+    let mut outside = outside_quotes();
     let comment =
         (!comment.is_empty()).then(|| fill(format!("  # {comment}").split(' '), "", "  # ", width));
     comment.unwrap_or_default()
@@ -54,7 +56,8 @@ pub fn example(line: &str, width: usize) -> String {
 
 /// A predicate that takes a command's characters in order, and says if each is outside the quotes of `shell::quoted`.
 fn outside_quotes() -> impl FnMut(char) -> bool {
-    let (mut quoted, mut escaped) = (false, false);
+    let mut quoted = false;
+    let mut escaped = false;
     move |c| {
         quoted ^= c == '\'' && !escaped;
         escaped = c == '\\' && !quoted;

@@ -28,7 +28,8 @@ impl State {
         self.is_last_change(accepted.after)?;
         let node = NodeId(accepted.node);
         self.known(node)?;
-        let (name, member) = (self.name_of(node), &self.members[&node]);
+        let name = self.name_of(node);
+        let member = &self.members[&node];
         refuse_if(self.voters().contains(&node), || {
             format!(
                 "{name} counts as a voter, so there is no loss to accept: leave out --accept-loss"

@@ -47,7 +47,10 @@ pub(super) type CommandResult = Result<(), CommandRefusal>;
 
 /// A command that the node `by` proposes, decided on a state of epoch `on_epoch`.
 pub fn command(on_epoch: Epoch, at_wall_us: u64, by: NodeId, kind: Kind) -> pb::Command {
-    let (on_epoch, by, level, kind) = (on_epoch.0, by.0, level_of(&kind), Some(kind));
+    let on_epoch = on_epoch.0;
+    let by = by.0;
+    let level = level_of(&kind);
+    let kind = Some(kind);
     pb::Command { on_epoch, at_wall_us, by, asked: None, format: COMMAND_FORMAT, level, kind }
 }
 
@@ -98,7 +101,9 @@ impl State {
     }
 
     fn decide(&mut self, command: &pb::Command) -> CommandResult {
-        let (on, epoch, at) = (command.on_epoch, self.epoch, command.at_wall_us);
+        let on = command.on_epoch;
+        let epoch = self.epoch;
+        let at = command.at_wall_us;
         refuse_if(on != epoch.0, || {
             format!("decided in epoch {on}, but the epoch is {epoch} now")
         })?;
@@ -193,7 +198,8 @@ impl State {
     fn on_rejoin(&mut self, at: u64, rejoin: &pb::Rejoin) -> CommandResult {
         let node = NodeId(rejoin.node);
         self.known(node)?;
-        let (name, boot) = (self.name_of(node), rejoin.boot);
+        let name = self.name_of(node);
+        let boot = rejoin.boot;
         let why = format!("{name} has no Raft log, and is sent the state (process {boot:016x})");
         self.record_once(at, DecisionKind::Rejoin, &why, node);
         Ok(())
@@ -203,7 +209,8 @@ impl State {
     fn on_barrier(&mut self, at: u64, barrier: &pb::Barrier) -> CommandResult {
         let node = NodeId(barrier.node);
         self.known(node)?;
-        let (name, epoch) = (self.name_of(node), self.epoch);
+        let name = self.name_of(node);
+        let epoch = self.epoch;
         let why = format!("{name} had no promise on its disk, and promises epoch {epoch}");
         self.record_once(at, DecisionKind::PromiseRestored, &why, node);
         Ok(())
@@ -213,7 +220,8 @@ impl State {
         let mut fencing = get_fencing(fence)?;
         fencing.why = clip(&fencing.why);
         fencing.asked_by = clip(&fencing.asked_by);
-        let (epoch, present) = (fencing.epoch, self.epoch);
+        let epoch = fencing.epoch;
+        let present = self.epoch;
         let fits = epoch > present && epoch.0 < EPOCH_MAX;
         refuse_if(!fits, || format!("epoch {epoch} cannot follow epoch {present}"))?;
         fencing.target.map_or(Ok(()), |target| self.known(target))?;
@@ -399,7 +407,8 @@ impl State {
     }
 
     fn on_opened(&mut self, at: u64, opened: &pb::Opened) -> CommandResult {
-        let (epoch, seq) = (opened.epoch, Seq(opened.seq));
+        let epoch = opened.epoch;
+        let seq = Seq(opened.seq);
         let waits =
             epoch == self.epoch.0 && self.phase() == ElectionPhase::Elected { opened: false };
         refuse_if(!waits, || format!("epoch {epoch} does not wait for its master to open"))?;
@@ -433,7 +442,8 @@ impl State {
 
     /// Raises the oid limit. This is not recorded in the history, since a busy master takes many blocks.
     fn on_oid_block(&mut self, block: &pb::OidBlock) -> CommandResult {
-        let (epoch, limit) = (block.epoch, self.oid_limit);
+        let epoch = block.epoch;
+        let limit = self.oid_limit;
         let own = epoch == self.epoch.0 && self.master().is_some();
         refuse_if(!own, || format!("epoch {epoch} has no master to give out oids"))?;
         let from = Oid(block.from);
@@ -487,7 +497,8 @@ impl State {
         }
         let before = self.settings.get(name).cloned();
         refuse_if(value == before, || format!("{name} is {} already", shown(&value)))?;
-        let (after, changed) = (*after, self.setting_changed(name));
+        let after = *after;
+        let changed = self.setting_changed(name);
         let stale = after != changed && !mutant!(LateSettingTaken);
         if stale {
             return Remedy::RecheckSettings.refuse(changed_since(name, after, changed));

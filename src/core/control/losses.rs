@@ -48,7 +48,8 @@ impl State {
     /// Returns the reported loss if it is new. Otherwise the error says why the report does not count.
     pub fn may_be_lost(&self, lost: &pb::TailLost) -> Result<LostTail, Refusal> {
         let loss = get_loss(lost)?;
-        let (node, epoch) = (loss.node, loss.epoch);
+        let node = loss.node;
+        let epoch = loss.epoch;
         if self.alone_in(epoch) != Some(node) {
             return Err(format!("node {node} acknowledged nothing alone in epoch {epoch}").into());
         }

@@ -45,13 +45,14 @@ impl State {
     pub(super) fn on_pause(&mut self, at: u64, pause: &pb::Pause) -> CommandResult {
         let present = self.paused.then_some(self.maintenance.pause_until_wall_us);
         let until = self.change_pause(at, None, present, pause)?;
-        (self.paused, self.maintenance.pause_until_wall_us) = (until.is_some(), until.unwrap_or(0));
+        self.paused = until.is_some();
+        self.maintenance.pause_until_wall_us = until.unwrap_or(0);
         Ok(())
     }
 
     pub(super) fn on_node_pause(&mut self, at: u64, command: &pb::NodePause) -> CommandResult {
-        let (node, pause) =
-            (NodeId(command.node), command.pause.as_ref().ok_or("the command has no pause")?);
+        let node = NodeId(command.node);
+        let pause = command.pause.as_ref().ok_or("the command has no pause")?;
         self.known(node)?;
         let present = self.maintenance.paused.get(&node.0).copied();
         match self.change_pause(at, Some(node), present, pause)? {
@@ -172,7 +173,9 @@ impl State {
                 ..about
             },
         );
-        let (id, asked_by, reason) = (self.applied, clip(asked_by), clip(reason));
+        let id = self.applied;
+        let asked_by = clip(asked_by);
+        let reason = clip(reason);
         self.maintenance.promote =
             Some(pb::ScheduledPromote { id, target, at_wall_us, asked_by, reason });
         Ok(())

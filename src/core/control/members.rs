@@ -53,7 +53,8 @@ impl State {
         for text in [&mut member.name, &mut member.durus, &mut member.peer, &mut member.http] {
             *text = clip(text);
         }
-        let (id, name) = (member.id, member.name.clone());
+        let id = member.id;
+        let name = member.name.clone();
         let uuid = member.disk_uuid.ok_or("the member does not report its disk's uuid")?;
         let present = self.members.get(&id).ok_or_else(|| format!("node {id} is not a member"))?;
         for other in self.members.values().filter(|other| other.id != id) {
@@ -99,7 +100,8 @@ impl State {
         self.known(node)?;
         let [was, uuid] = [&replaced.was, &replaced.disk_uuid]
             .map(|uuid| <[u8; 16]>::try_from(&uuid[..]).map_err(|_| "a disk's uuid has 16 bytes"));
-        let (was, uuid) = (was?, uuid?);
+        let was = was?;
+        let uuid = uuid?;
         let name = self.name_of(node);
         let owner = self.members.values().find(|member| member.disk_uuid == Some(uuid));
         refuse_if(owner.is_some(), || {
@@ -144,7 +146,8 @@ impl State {
         for text in [&mut member.name, &mut member.durus, &mut member.peer, &mut member.http] {
             *text = clip(text);
         }
-        let (id, name) = (member.id, member.name.clone());
+        let id = member.id;
+        let name = member.name.clone();
         refuse_if(id <= self.last_node || id.0 >= NUMBER_MAX, || {
             format!(
                 "id {id} is or was used by another member: give {name} the id {} in its configuration",
@@ -210,7 +213,8 @@ impl State {
         refuse_if(!self.is_open(), || {
             "no master is serving: an election may be in progress".into()
         })?;
-        let (name, leaves) = (self.name_of(node), self.leaving.contains(&node));
+        let name = self.name_of(node);
+        let leaves = self.leaving.contains(&node);
         let is_voter = self.members[&node].role != Role::Learner;
         let votes = self.raft_voters.contains(&node);
         let is_needed = self.voters().contains(&node) || (votes && self.raft_voters.len() == 1);

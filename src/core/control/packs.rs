@@ -47,7 +47,8 @@ impl State {
         if let Some(pack) = &self.pack {
             return Err(format!("the pack to generation {} is in progress", pack.generation).into());
         }
-        let (after, changed) = (start.after, self.packs_changed);
+        let after = start.after;
+        let changed = self.packs_changed;
         let stale = after != changed && !mutant!(LateStartTaken);
         if stale {
             return Remedy::RequestPackAgain.refuse(format!(
@@ -121,7 +122,8 @@ impl State {
         let base = self.generation().map_or(Seq(0), |record| record.cut_seq);
         let pack = self.pack_of(command.pack, command.generation)?;
         refuse_if(pack.seal.is_some(), || "the pack is sealed already".into())?;
-        let (p, f) = (seal.pack_seq, seal.cut_seq);
+        let p = seal.pack_seq;
+        let f = seal.cut_seq;
         let ordered = base <= p && p <= f;
         refuse_if(!ordered, || format!("P {p} and F {f} are not in order after {base}"))?;
         let asked_by = pack.asked_by.clone();
@@ -156,7 +158,8 @@ impl State {
             pack.block_root = built.block_root;
             pack.based_wall_us = at;
             let asked_by = pack.asked_by.clone();
-            let (hash, len) = (built.base_hash, built.base_len);
+            let hash = built.base_hash;
+            let len = built.base_len;
             let why = format!(
                 "{} was the first to build the base {hash} of {len} bytes",
                 self.name_of(node)
@@ -184,7 +187,8 @@ impl State {
         let Some(agreed) = pack.agreed().filter(|agreed| pack.votes(agreed) >= VOTES_MIN) else {
             return;
         };
-        let (generation, asked_by) = (pack.generation, pack.asked_by.clone());
+        let generation = pack.generation;
+        let asked_by = pack.asked_by.clone();
         let (right, wrong): (Vec<_>, Vec<_>) =
             pack.builds.clone().into_iter().partition(|(_, built)| *built == agreed);
         right.iter().for_each(|(node, _)| _ = self.odd_builds.remove(node));

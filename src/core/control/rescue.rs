@@ -68,7 +68,8 @@ impl State {
             .members
             .get_mut(&node)
             .ok_or(InvalidField::Absurd("this node is not among the members"))?;
-        (own.role, own.may_be_master) = (Role::Voter, true);
+        own.role = Role::Voter;
+        own.may_be_master = true;
         for member in self.members.values_mut() {
             member.disk_uuid = Some(disk_of(id, member.id, node));
         }
@@ -91,8 +92,11 @@ impl State {
         });
         // The elected process is gone, so the first decision of the new cluster is an election.
         self.opened = Some(file.tip.seq);
-        (self.epoch, self.fencing) = (epoch, None);
-        (self.pack, self.pack_again, self.paused) = (None, None, false);
+        self.epoch = epoch;
+        self.fencing = None;
+        self.pack = None;
+        self.pack_again = None;
+        self.paused = false;
         self.restores.running = None;
         self.oid_limit = self.oid_limit.max(Oid(rescue.oid_limit));
         self.last_node = self.last_node.max(NodeId(rescue.last_node));
@@ -104,7 +108,8 @@ impl State {
         self.promises.clear();
         self.note_promises();
         self.rescues.push(id);
-        (self.applied, self.members_changed) = (index, index);
+        self.applied = index;
+        self.members_changed = index;
         let about = HistoryDetails {
             kind: DecisionKind::Rescue,
             why: &rescue.why,

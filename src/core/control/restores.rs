@@ -61,7 +61,8 @@ impl State {
         let entry = self.history.back_mut().expect("the start was recorded");
         entry.what = DecisionKind::RestoreStart.name().into();
         entry.why = clip(&format!("{}, of {}", entry.why, source.what));
-        let (generation, source) = (start.generation, Some(source));
+        let generation = start.generation;
+        let source = Some(source);
         self.restores.running = Some(pb::Restore { generation, source, ..Default::default() });
         Ok(())
     }

@@ -406,7 +406,8 @@ impl HoursOfDay {
         let span = |span: &str| {
             let (from, to) = span.split_once('-')?;
             let hour = |text: &str, max| text.trim().parse::<u8>().ok().filter(|hour| *hour <= max);
-            let (from, to) = (hour(from, 23)?, hour(to, 24)?);
+            let from = hour(from, 23)?;
+            let to = hour(to, 24)?;
             (from != to % 24 || (from, to) == (0, 24)).then_some((from, to))
         };
         text.trim_end_matches(',').split(',').map(span).collect::<Option<Vec<_>>>().map(HoursOfDay)

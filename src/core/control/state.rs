@@ -206,7 +206,8 @@ pub const VOTES_MIN: usize = 2;
 impl Pack {
     /// The base that is agreed so far.
     pub fn agreed(&self) -> Option<BuiltBase> {
-        let (base_len, block_root) = (self.base_len, self.block_root);
+        let base_len = self.base_len;
+        let block_root = self.block_root;
         self.base_hash.map(|base_hash| BuiltBase { base_hash, block_root, base_len })
     }
 

@@ -175,7 +175,8 @@ pub fn carry_out(
             (State::first(members).map_err(|error| RescueError::Refused(error.to_string()))?, 0, 0)
         }
     };
-    let (term, index) = (term + AHEAD, index + AHEAD);
+    let term = term + AHEAD;
+    let index = index + AHEAD;
     let seal = file.seal();
     let generation = GenerationRecord {
         number: file.generation(),

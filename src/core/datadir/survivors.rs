@@ -256,7 +256,8 @@ impl MissingData {
         }
         for MissingTransaction { meta, objects, at } in self.transactions.iter().take(SHOWN) {
             let time = rfc3339(meta.time_us).unwrap_or_default();
-            let (seq, id) = (meta.seq, meta.commit_id);
+            let seq = meta.seq;
+            let id = meta.commit_id;
             let _ = write!(
                 text,
                 "\n  seq {seq} of {time}, {objects} objects, commit {id}: only {at} has it"

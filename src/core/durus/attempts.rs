@@ -137,7 +137,8 @@ impl StarvationTracker {
     /// The client has sent `C`. After a failure it may do so without a sync.
     pub fn on_commit(&mut self) {
         self.writes = true;
-        (self.present.is_outdated, self.present.has_failed) = (false, false);
+        self.present.is_outdated = false;
+        self.present.has_failed = false;
     }
 
     /// The commit was refused for lack of disk space. A turn would not help the next attempt.
@@ -147,7 +148,8 @@ impl StarvationTracker {
 
     /// Records that the session asks for, gets, or continues without a turn. Waiting is not part of the attempt.
     pub fn set_has_turn(&mut self, has_turn: bool, now: Now) {
-        (self.present.has_turn, self.present.began) = (has_turn, now);
+        self.present.has_turn = has_turn;
+        self.present.began = now;
         self.present.is_overtaken = false;
     }
 
@@ -159,7 +161,8 @@ impl StarvationTracker {
     /// Another session has got a turn, or its own thread has made the attempt fail. `is_oldest`: no session has starved
     /// longer than this one.
     pub fn on_overtaken(&mut self, is_oldest: bool) {
-        (self.present.is_overtaken, self.present.is_oldest) = (true, is_oldest);
+        self.present.is_overtaken = true;
+        self.present.is_oldest = is_oldest;
     }
 
     /// Records that the client was told of changes, at a sync or in the answer to `C`.
@@ -214,7 +217,8 @@ impl StarvationTracker {
             self.streak.first = now;
         }
         self.streak.failures = self.streak.failures.saturating_add(1);
-        (self.streak.last, self.streak.syncs) = (now, 0);
+        self.streak.last = now;
+        self.streak.syncs = 0;
         if is_overtaken && !is_oldest {
             self.hold_ms = 0;
             return;
@@ -226,7 +230,8 @@ impl StarvationTracker {
         let waits_for_itself =
             self.streak.is_doubled && !self.is_large && took_ms >= self.hold_ms();
         if waits_for_itself || took_ms > self.hold_ms_max(limits) {
-            (self.hold_ms, self.streak) = (0, FailureStreak::default());
+            self.hold_ms = 0;
+            self.streak = FailureStreak::default();
             return;
         }
         // The turn was long enough, so it did not cover the right objects.

@@ -261,7 +261,8 @@ impl Sessions {
         view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) -> Result<(), CloseReason> {
-        let (shown, told) = (view.applied(), self.log.last());
+        let shown = view.applied();
+        let told = self.log.last();
         assert!(
             shown == told,
             "the node shows {shown}, but the sessions know changes up to {told}"

@@ -309,7 +309,8 @@ impl CommitChecker {
                 CommitVerdict::InFlight(seq)
             });
         }
-        let (base, last) = (request.base, self.last);
+        let base = request.base;
+        let last = self.last;
         if replay_log::read(|| self.conflicts.contains(&request.commit_id)) {
             return Ok(conflict("an earlier copy of this request had a conflict", Seq(0)));
         }
@@ -439,7 +440,9 @@ fn gone(
 ) -> Result<Vec<Oid>, CommitUndecidedError> {
     let dead = context.dead.filter(|_| !mutant!(DeadNotRefused));
     let is_dead = |oid: Oid| dead.is_some_and(|dead| dead.contains(oid.0));
-    let (pool, session, exists) = (context.pool, request.session, context.exists);
+    let pool = context.pool;
+    let session = request.session;
+    let exists = context.exists;
     let removed_refused = !mutant!(RemovedNotRefused);
     let mut gone = RoaringTreemap::new();
     for (oid, record) in request.records {

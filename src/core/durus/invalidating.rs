@@ -64,7 +64,8 @@ impl Sessions {
                     self.log.bring_forward(*conn, &mut session.invalid);
                     // A commit in progress may store objects that are not in `touched` yet.
                     let takes_part = session.waiting.is_some() || session.commit_base.is_some();
-                    let (invalid, touched) = (&mut session.invalid, &session.touched);
+                    let invalid = &mut session.invalid;
+                    let touched = &session.touched;
                     self.log.bound(invalid, takes_part, touched, IDLE_BYTES_MAX);
                 }
                 None => return self.log.end_round(),

@@ -160,7 +160,8 @@ impl ChangeLog {
         for change in &self.changes {
             oids.extend(change.oids.iter().map(|oid| oid.0));
         }
-        let (first, upto) = (first.seq, self.last);
+        let first = first.seq;
+        let upto = self.last;
         let round = ChangeLogTrimPass { first, upto, oids, after: None, due: 0, dropped: false };
         self.round = Some(round);
     }

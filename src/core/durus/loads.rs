@@ -127,7 +127,8 @@ impl Sessions {
         // After a switch to the next generation, earlier states are not available: objects that the pack removed are in
         // no file.
         let same_file = bulk.generation == log.generation();
-        let (as_of, invalid) = (bulk.as_of, &bulk.invalid);
+        let as_of = bulk.as_of;
+        let invalid = &bulk.invalid;
         let mut find = |session: &mut Session, oid: Oid, answers: &mut LoadReplyBuffer| {
             if invalid.contains(oid.0) {
                 return Ok(Err(wire::INVALID));

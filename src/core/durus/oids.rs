@@ -158,7 +158,8 @@ impl OidPool {
         let holes = OidHoles::new(base.unused.clone().unwrap_or_default());
         let earlier = UnusedOidRanges::new(&base, Oid(0), base.packed_below.min(issued_below));
         let recent = UnusedOidRanges::new(&base, base.packed_below, issued_below);
-        let (map_end, objects_end) = (base.map_end, base.objects_end.max(base.map_end));
+        let map_end = base.map_end;
+        let objects_end = base.objects_end.max(base.map_end);
         let origin =
             OidBoundsAtEpochStart { unused: base.unused, map_end, objects_end, issued_below };
         OidPool { holes, earlier, recent, origin, ..OidPool::default() }
@@ -190,14 +191,16 @@ impl OidPool {
     /// Sets which sources may be used. `is_everybody_known`: the oids of all sessions in the cluster are registered.
     /// `holes`: it is also known which removed objects their clients may still have.
     pub fn set_usable(&mut self, is_everybody_known: bool, holes: bool) {
-        (self.is_everybody_known, self.holes_usable) = (is_everybody_known, holes);
+        self.is_everybody_known = is_everybody_known;
+        self.holes_usable = holes;
     }
 
     /// Sets the only removed objects that clients may still have. None means that all were told of the last pack.
     pub fn set_cached(&mut self, cached: Option<RoaringTreemap>) {
         let still = cached.as_ref().map(|cached| &self.skipped & cached).unwrap_or_default();
         self.holes.give_back(&self.skipped - &still);
-        (self.skipped, self.cached) = (still, cached);
+        self.skipped = still;
+        self.cached = cached;
     }
 
     pub fn is_everybody_known(&self) -> bool {

@@ -135,10 +135,12 @@ impl Sessions {
             session.buffer.extend_from_slice(&stored.buffer);
             session.invalid = SessionInvalidations::restore(stored.invalid, &self.log);
             session.pool = UnusedOids::restore(stored.pool);
-            (session.commit_base, session.touched, session.fresh) =
-                (stored.commit_base, stored.touched, stored.fresh);
-            (session.greeted, session.pipelines, session.held_oids) =
-                (stored.greeted, stored.pipelines, stored.held_oids);
+            session.commit_base = stored.commit_base;
+            session.touched = stored.touched;
+            session.fresh = stored.fresh;
+            session.greeted = stored.greeted;
+            session.pipelines = stored.pipelines;
+            session.held_oids = stored.held_oids;
             *self.generations.entry(session.invalid.generation()).or_default() += 1;
             self.sessions.insert(stored.conn, session);
         }

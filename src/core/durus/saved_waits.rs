@@ -118,7 +118,8 @@ impl Sessions {
         for (conn, wait) in saved.0 {
             match wait {
                 SavedWaitingCommand::Load { oids, done, as_of, generation, invalid } => {
-                    let (done, optional_bytes) = (done as usize, read_ahead::limit_of(&oids));
+                    let done = done as usize;
+                    let optional_bytes = read_ahead::limit_of(&oids);
                     let bulk =
                         BulkLoadProgress { oids, done, as_of, generation, invalid, optional_bytes };
                     self.wait(conn, WaitState::Bulk(bulk), now);

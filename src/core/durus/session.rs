@@ -410,7 +410,8 @@ impl Session {
     /// Checks `session_bytes_max`. `unsent`: the bytes of answers to count; the client may have received some of them
     /// already.
     pub fn check_held(&self, unsent: u64, limits: &Limits) -> Result<(), CloseReason> {
-        let (sent, known) = (self.input(), self.known());
+        let sent = self.input();
+        let known = self.known();
         if sent + unsent + known <= limits.session_bytes_max {
             return Ok(());
         }

@@ -355,7 +355,8 @@ impl Sessions {
     fn check_arrival_rate(&mut self, conn: ConnId, now: Now, out: &mut Vec<SessionAction>) {
         let session = self.sessions.get_mut(&conn).expect("a timer has a session");
         let (since, arrived) = std::mem::replace(&mut session.arriving, (now, 0));
-        let (ms, limit) = (now.since_ms(since), self.limits.command_bytes_per_s_min);
+        let ms = now.since_ms(since);
+        let limit = self.limits.command_bytes_per_s_min;
         if arrived >= limit.saturating_mul(ms) / 1000 {
             return self.retime(conn);
         }
@@ -441,7 +442,8 @@ impl Sessions {
         let open = self.sessions.iter().filter(|(_, session)| !session.closed);
         // Among equals, the newest one.
         let Some((most, session)) = open.max_by_key(|(_, session)| session.counted) else { return };
-        let (most, held) = (*most, session.counted);
+        let most = *most;
+        let held = session.counted;
         let reason = CloseReason::Limit {
             name: "clients_bytes_max",
             limit: self.limits.clients_bytes_max,
@@ -567,7 +569,8 @@ impl Sessions {
         assert!(self.sessions.is_empty(), "there are sessions from before");
         self.log = ChangeLog::new(applied, generation);
         self.announced = generation;
-        (self.survey, self.still_cached) = (None, None);
+        self.survey = None;
+        self.still_cached = None;
     }
 
     /// Removes a closed session that has no request outstanding.

@@ -356,7 +356,8 @@ fn two_histories(
     let all: Vec<_> = counted.iter().collect();
     for (i, (a, left)) in all.iter().enumerate() {
         for (b, right) in &all[i + 1..] {
-            let (left, right) = (&left.position.tip, &right.position.tip);
+            let left = &left.position.tip;
+            let right = &right.position.tip;
             if left.order() == right.order() && left.chain != right.chain {
                 return Some(format!(
                     "{} and {} have different histories at the same position: {left} and {right}",

@@ -105,7 +105,8 @@ impl ControllerFixture {
     }
 
     pub(super) fn set(&mut self, name: &str, value: &str) {
-        let (name, value) = (name.to_string(), value.to_string());
+        let name = name.to_string();
+        let value = value.to_string();
         self.ok(Kind::Setting(pb::Setting { name, value, asked_by: "ann".into(), after: 0 }));
     }
 
@@ -125,7 +126,9 @@ impl ControllerFixture {
         }
         let own_heartbeat = &self.beats[&NodeId(1)];
         let timing = &Timing::default();
-        let (me, now, state) = (NodeId(1), self.now, &self.state);
+        let me = NodeId(1);
+        let now = self.now;
+        let state = &self.state;
         let view = ControllerView { me, now, state, health: &health, own_heartbeat, timing };
         look(&mut self.controller, &view)
     }

@@ -132,7 +132,8 @@ impl StallDetector {
         }
         link.on_arrived(keepalive.lane());
         if keepalive.is_partial || !keepalive.padding.is_empty() {
-            (link.probe_ms, link.probe_arrived) = (None, RetryTimer::since(now));
+            link.probe_ms = None;
+            link.probe_arrived = RetryTimer::since(now);
         }
         if keepalive.is_partial && keepalive.lane() == Lane::Live {
             link.behind = None;

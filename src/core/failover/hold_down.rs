@@ -21,7 +21,8 @@ impl ElectionRateLimiter {
         every_ms: u64,
         view: &ControllerView<'_>,
     ) -> bool {
-        let (epoch, now) = (view.state.epoch(), view.now);
+        let epoch = view.state.epoch();
+        let now = view.now;
         let is_held = self.0.get(&node).is_some_and(|(of, then, at)| {
             *of == boot && *then != epoch && now.since_ms(*at) < every_ms
         });

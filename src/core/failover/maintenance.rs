@@ -146,7 +146,8 @@ fn needless_schedule(view: &ControllerView<'_>) -> Option<Kind> {
     } else {
         return None;
     };
-    let (asked_by, after) = (AUTOMATIC.into(), view.state.pause_changed());
+    let asked_by = AUTOMATIC.into();
+    let after = view.state.pause_changed();
     Some(Kind::PromoteSchedule(PromoteSchedule { reason, asked_by, after, ..Default::default() }))
 }
 

@@ -83,8 +83,10 @@ impl Controller {
         master: NodeId,
         out: &mut Vec<ControllerAction>,
     ) {
-        let (state, id) = (view.state, member.id);
-        let (counts, votes) = (state.voters().contains(&id), state.raft_voters().contains(&id));
+        let state = view.state;
+        let id = member.id;
+        let counts = state.voters().contains(&id);
+        let votes = state.raft_voters().contains(&id);
         let is_witness = member.role == Role::Witness;
         if votes && (counts || is_witness) {
             return;
@@ -116,7 +118,8 @@ impl Controller {
         master: NodeId,
         out: &mut Vec<ControllerAction>,
     ) {
-        let (state, id) = (view.state, member.id);
+        let state = view.state;
+        let id = member.id;
         if state.voters().contains(&id) {
             let transfer_target =
                 if id == master { view.best_in_step(master, |_| true) } else { Some(master) };

@@ -84,7 +84,8 @@ impl ActivePackSchedule {
         for (node, turn) in &mut self.turns {
             let at = progress(view, pack, *node);
             if turn.at != at {
-                (turn.at, turn.since) = (at, view.now);
+                turn.at = at;
+                turn.since = view.now;
             }
         }
     }
@@ -381,7 +382,8 @@ impl Controller {
         if settings.garbage_share != 0 && share >= settings.garbage_share {
             return Some(format!("garbage share {share} % >= {} %", settings.garbage_share));
         }
-        let (tail, most) = (beat.tail_bytes, settings.pack_bytes);
+        let tail = beat.tail_bytes;
+        let most = settings.pack_bytes;
         (most != 0 && tail >= most).then(|| format!("{tail} bytes since the last pack >= {most}"))
     }
 

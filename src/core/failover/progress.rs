@@ -176,7 +176,8 @@ impl PendingPromotion {
                 return PromoteStep::Fence;
             }
         }
-        let (there, now) = (distance.map_or(0, |distance| distance.there), view.now);
+        let there = distance.map_or(0, |distance| distance.there);
+        let now = view.now;
         let is_new = self.near.is_none();
         let near = self.near.get_or_insert(LastProgress { bytes: there, at: now });
         let patience_ms = view.phase_limit_ms(view.timing.promote_patience_ms);
@@ -210,9 +211,11 @@ impl PromoteTargetLag {
 
     /// The target's distance from the master; None if unknown, or if the target has another generation.
     fn of(view: &ControllerView<'_>, target: NodeId, master: NodeId) -> Option<PromoteTargetLag> {
-        let (ours, theirs) = (view.beat(master)?, view.beat(target)?);
+        let ours = view.beat(master)?;
+        let theirs = view.beat(target)?;
         let at = |beat: &Beat| wire::position("position", beat.position.as_ref()).ok();
-        let (from, to) = (at(theirs)?, at(ours)?);
+        let from = at(theirs)?;
+        let to = at(ours)?;
         if !from.same_file(to.generation, to.base_hash) {
             return None;
         }

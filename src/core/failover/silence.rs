@@ -39,7 +39,8 @@ pub struct WorstDelay<const PERIOD_MS: u64 = 60_000> {
 impl<const PERIOD_MS: u64> WorstDelay<PERIOD_MS> {
     pub fn note(&mut self, late_ms: u64, now: Now) {
         if now.since_ms(self.since) >= PERIOD_MS {
-            (self.worst_ms, self.since) = ([0, self.worst_ms[0]], now);
+            self.worst_ms = [0, self.worst_ms[0]];
+            self.since = now;
         }
         self.worst_ms[0] = self.worst_ms[0].max(late_ms);
     }

@@ -72,7 +72,8 @@ impl Controller {
         if acknowledged != stalls.acknowledged.0 {
             stalls.acknowledged = (acknowledged, view.now);
         }
-        let (links, quorum) = (view.links(), view.needed_voters());
+        let links = view.links();
+        let quorum = view.needed_voters();
         let works = links.reached_by(master, &quorum) >= majority(quorum.len());
         stalls.note_master(works, view.state.epoch(), view.now);
         stalls.cut_off_since =
@@ -111,7 +112,9 @@ fn is_local(view: &ControllerView<'_>) -> bool {
 
 /// Whether some other voter could be elected, and would exchange data with enough voters.
 fn can_others_work(view: &ControllerView<'_>, master: NodeId) -> bool {
-    let (links, voters, quorum) = (view.links(), view.state.voters(), view.needed_voters());
+    let links = view.links();
+    let voters = view.state.voters();
+    let quorum = view.needed_voters();
     let needed = reports_needed(voters.len(), view.state.may_shrink());
     let takes_part =
         |id: &NodeId| *id != master && (links.beat)(*id).is_some_and(|beat| beat.takes_part);
@@ -150,7 +153,8 @@ pub(super) fn left_out(view: &ControllerView<'_>, fence: &PendingElection) -> Ve
 /// Whether, in a cluster with a witness, the master must not drop this slave yet. If data does not flow between the
 /// two, the master may be the one that is cut off, which only its link to the witness shows.
 pub(super) fn is_fault_unclear(view: &ControllerView<'_>, master: NodeId, slave: NodeId) -> bool {
-    let (links, voters) = (view.links(), view.state.voters());
+    let links = view.links();
+    let voters = view.state.voters();
     let mut witnesses = view.state.raft_voters().into_iter().filter(|id| !voters.contains(id));
     let may_be_replaced = witnesses.any(|witness| links.is_suspected(master, witness))
         && !view.state.maintenance().is_paused(master)

@@ -85,7 +85,8 @@ impl MasterSilenceWatch {
         }
         let Some(verdict) = &self.verdict else { return };
         if verdict.is_back && id != Some(verdict.id) && !mutant!(ElectionsCostNothing) {
-            (self.added, self.verdict) = (((2 * self.added_ms(now)).max(ELECTION_MS), now), None);
+            self.added = ((2 * self.added_ms(now)).max(ELECTION_MS), now);
+            self.verdict = None;
         } else if now.mono_us >= verdict.needless_before_us {
             self.verdict = None;
         }
@@ -145,7 +146,8 @@ impl MasterSilenceWatch {
                 });
                 return Some(WatchAction::Overdue { limit_ms });
             }
-            (master.suspicion, master.is_busy) = (Some((in_vain, now)), false);
+            master.suspicion = Some((in_vain, now));
+            master.is_busy = false;
             self.due_us = Some(now.mono_us + answer_ms * 1000);
         } else {
             self.due_us = applies.then_some(due_us);

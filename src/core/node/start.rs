@@ -204,7 +204,8 @@ fn open_data(
     now: Now,
     log: &slog::Logger,
 ) -> Result<OpenedDataFile, StartError> {
-    let (disk, others) = (&setup.disk, votes.others);
+    let disk = &setup.disk;
+    let others = votes.others;
     let was_used = setup.born
         || (votes.rejoins && !votes.is_new)
         || promised > Epoch(0)
@@ -313,7 +314,8 @@ fn write_again(
     ended: Option<SyncedPosition>,
     log: &slog::Logger,
 ) -> Result<(), DiskError> {
-    let (generation, end) = (shelf.generation(), shelf.tip().offset);
+    let generation = shelf.generation();
+    let end = shelf.tip().offset;
     let file = shelf.file();
     if ended.is_some_and(|note| (note.generation, note.offset) == (generation, end)) {
         // This only matters if the file was replaced while the node was stopped.

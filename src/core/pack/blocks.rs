@@ -249,7 +249,8 @@ impl CheckCopyJob {
 
     pub(super) fn step(&mut self, disk: &dyn Disk) -> Result<JobStepResult, JobError> {
         let file = opened(&mut self.file, disk, &self.name)?;
-        let (blocks, mut read) = (&self.blocks, 0);
+        let blocks = &self.blocks;
+        let mut read = 0;
         while (self.have.len() as u64) < blocks.count() && read < STEP_BYTES {
             let block = self.have.len() as u64;
             let mut bytes = vec![0; blocks.len(block) as usize];

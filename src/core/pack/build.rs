@@ -277,7 +277,8 @@ impl BuildBaseJob {
         mut base: Box<BaseWriter>,
         mut walk: ReachabilityWalk,
     ) -> Result<u32, JobError> {
-        let (mut objects, mut bytes) = (0, 0);
+        let mut objects = 0;
+        let mut bytes = 0;
         while objects < STEP_OBJECTS && bytes < STEP_BYTES {
             let next = walk.next(&base.history.index, &mut base.records)?;
             let Some((oid, raw)) = next else {
@@ -300,7 +301,8 @@ impl BuildBaseJob {
         mut base: Box<BaseWriter>,
         mut rest: Box<roaring::treemap::IntoIter>,
     ) -> Result<u32, JobError> {
-        let (mut objects, mut bytes) = (0, 0);
+        let mut objects = 0;
+        let mut bytes = 0;
         while objects < STEP_OBJECTS && bytes < STEP_BYTES {
             let Some(oid) = rest.next().map(Oid) else {
                 self.begin_map(base)?;
@@ -418,7 +420,8 @@ impl BaseWriter {
 
     /// Begins the second pass. It shares the source's index with the first, but each read checks the record's oid.
     fn begin_second_pass(&mut self, length: u64) -> Result<(), JobError> {
-        (self.records, self.index) = (self.history.records(), OidMap::new());
+        self.records = self.history.records();
+        self.index = OidMap::new();
         self.out.begin_second_pass();
         self.out.push(PREFIX)?;
         Ok(self.out.push(&length.to_be_bytes())?)

@@ -55,7 +55,8 @@ impl ObjectLocations {
         mut scan: Scan,
         progress: &mut dyn FnMut(u64, u64),
     ) -> Result<ObjectLocations, JobError> {
-        let (file, mut index) = (scan.file(), OidMap::new());
+        let file = scan.file();
+        let mut index = OidMap::new();
         while let ScanStepResult::More =
             scan.step(STEP_BYTES, &mut |found| place(&mut index, &found))?
         {

@@ -79,7 +79,11 @@ impl MarkJob {
     }
 
     fn begin(file: String, p: Seq, f: Seq, stage: MarkStage) -> MarkJob {
-        let (reached_bytes, touched_bytes, skipped, walked, moved) = (0, 0, 0, 0, 0);
+        let reached_bytes = 0;
+        let touched_bytes = 0;
+        let skipped = 0;
+        let walked = 0;
+        let moved = 0;
         MarkJob {
             file,
             p,
@@ -103,7 +107,8 @@ impl MarkJob {
     pub fn extend(file: String, marked: MarkResult, f: Seq) -> MarkJob {
         assert!(marked.f <= f, "a mark at {} cannot be extended to {f}", marked.f);
         let Some(history) = marked.history else { return MarkJob::new(file, f) };
-        let (reached_bytes, skipped) = (marked.reached_bytes, history.position().0);
+        let reached_bytes = marked.reached_bytes;
+        let skipped = history.position().0;
         let stage = MarkStage::ReadOn(history, marked.reached);
         MarkJob { reached_bytes, skipped, ..MarkJob::begin(file, marked.p, f, stage) }
     }
@@ -235,7 +240,8 @@ fn walk_some(
     records: &mut IndexedRecordReader,
     visited_bytes: &mut u64,
 ) -> Result<bool, JobError> {
-    let (mut objects, mut bytes) = (0, 0);
+    let mut objects = 0;
+    let mut bytes = 0;
     while objects < STEP_OBJECTS && bytes < STEP_BYTES {
         let Some((_, raw)) = walk.next(&history.index, records)? else { return Ok(true) };
         objects += 1;

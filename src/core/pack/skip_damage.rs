@@ -94,7 +94,8 @@ impl DamageSkippingScan {
         damage_map: Arc<DamageMap>,
     ) -> Result<DamageSkippingScan, JobError> {
         if damage_map.blocks.len() > BLOCKS_MAX {
-            let (name, blocks) = (file.name().to_owned(), damage_map.blocks.len() as u64);
+            let name = file.name().to_owned();
+            let blocks = damage_map.blocks.len() as u64;
             return Err(JobError::TooDamaged { name, blocks });
         }
         let mut blocks = BTreeMap::new();
@@ -257,7 +258,8 @@ impl DamageSkippingScan {
             self.at = self.at.max(gap.ends[valid.len() - 1]);
             return Ok(DamageScanStage::Gap { gap: nth, valid });
         }
-        let (mut epoch, mut unproved) = (gap.after.epoch, Vec::new());
+        let mut epoch = gap.after.epoch;
+        let mut unproved = Vec::new();
         for (tx, found) in valid.into_iter().enumerate().rev() {
             let range = range_of(gap, tx);
             match found {
@@ -334,10 +336,12 @@ impl ReadableFile for DamageSnapshotFile {
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
-        let (mut at, end) = (offset, offset + buf.len() as u64);
+        let mut at = offset;
+        let end = offset + buf.len() as u64;
         let part = |from: u64, to: u64| (from - offset) as usize..(to - offset) as usize;
         for (block, bytes) in self.blocks.range(offset - offset % CHECK_BLOCK..end) {
-            let (from, to) = (at.max(*block), end.min(block + bytes.len() as u64));
+            let from = at.max(*block);
+            let to = end.min(block + bytes.len() as u64);
             if from >= to {
                 continue;
             }

@@ -182,7 +182,8 @@ impl BlockVerifier {
                 HashCheckOutcome::Part => {}
                 HashCheckOutcome::Right => {
                     self.items.pop_front();
-                    (self.at, self.hash) = (None, Sha1::new());
+                    self.at = None;
+                    self.hash = Sha1::new();
                 }
                 HashCheckOutcome::Wrong => self.look_only(),
             }
@@ -211,7 +212,8 @@ impl BlockVerifier {
             }
             HashCheckStep::Transaction { from, to } => {
                 // The length is before the hashed bytes, and the chain after them.
-                let (begin, end) = (from + 8, to - Chain::LEN as u64);
+                let begin = from + 8;
+                let end = to - Chain::LEN as u64;
                 if self.at.is_none() {
                     let length = self.read(*from, 8, file)?;
                     if length != (to - begin).to_be_bytes() {
@@ -286,7 +288,8 @@ impl BlockVerifier {
             if self.patches.contains_key(&block) {
                 continue;
             }
-            let (begin, end) = (from.max(block), to.min(block + CHECK_BLOCK));
+            let begin = from.max(block);
+            let end = to.min(block + CHECK_BLOCK);
             let part = &mut bytes[(begin - from) as usize..(end - from) as usize];
             match file.read_at(begin, part) {
                 Ok(()) => {}
@@ -308,7 +311,8 @@ impl BlockVerifier {
     fn look_only(&mut self) {
         let rest = HashCheckPlan { items: std::mem::take(&mut self.items) }.ranges();
         self.items = rest.into_iter().map(|(from, to)| HashCheckStep::Look { from, to }).collect();
-        (self.wrong, self.at) = (true, None);
+        self.wrong = true;
+        self.at = None;
     }
 
     fn done(&mut self, file: &dyn DiskFile) -> JobStepResult {

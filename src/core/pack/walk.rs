@@ -70,7 +70,9 @@ impl IndexBuildingScan {
         wanted: Option<Seq>,
         passage: Option<DamageSkippingScan>,
     ) -> IndexBuildingScan {
-        let (file, index, lost) = (scan.file(), OidMap::new(), UnverifiableByteRanges::default());
+        let file = scan.file();
+        let index = OidMap::new();
+        let lost = UnverifiableByteRanges::default();
         IndexBuildingScan {
             file,
             scan,
@@ -113,7 +115,8 @@ impl IndexBuildingScan {
     pub fn step(&mut self) -> Result<bool, JobError> {
         if let Some(passage) = &mut self.passage {
             if let Some(lost) = passage.step(&mut self.index)? {
-                (self.passage, self.lost) = (None, lost);
+                self.passage = None;
+                self.lost = lost;
             }
             return Ok(false);
         }
@@ -221,7 +224,8 @@ impl IndexedRecordReader {
         let nth = if offset < self.end { Some(self.block(offset / BLOCK)?) } else { None };
         let changed = || JobError::Changed { name: self.file.name().to_owned(), oid, offset };
         let nth = nth.ok_or_else(changed)?;
-        let (room, at) = (self.end - offset, (offset % BLOCK) as usize);
+        let room = self.end - offset;
+        let at = (offset % BLOCK) as usize;
         let len = match u64_at(&self.blocks[nth].bytes, at) {
             Some(len) => len,
             None if room >= 8 => {

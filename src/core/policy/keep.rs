@@ -83,12 +83,15 @@ pub fn why_kept(
     let mut newest_first: Vec<usize> = (0..files.len()).collect();
     newest_first.sort_by_key(|nth| std::cmp::Reverse(files[*nth].generation));
     let mut why = vec![None; files.len()];
-    let (mut generations, mut bytes, mut last) = (0, 0u64, None);
+    let mut generations = 0;
+    let mut bytes = 0u64;
+    let mut last = None;
     let mut is_full = false;
     for nth in newest_first {
         let file = &files[nth];
         if last != Some(file.generation) {
-            (generations, last) = (generations + 1, Some(file.generation));
+            generations = generations + 1;
+            last = Some(file.generation);
         }
         let with_it = bytes.saturating_add(file.bytes);
         is_full |= rules.settings.keep_bytes != 0 && with_it > rules.settings.keep_bytes;

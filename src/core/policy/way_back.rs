@@ -24,7 +24,8 @@ pub fn ways_back(
     ages_wall_us: u64,
 ) -> Vec<PreRestoreFiles> {
     let of = |restore: &Restore| {
-        let (number, record) = (restore.generation, record(restore.generation)?);
+        let number = restore.generation;
+        let record = record(restore.generation)?;
         // If there were commits during the restore, only the new generation's file says which of them was the last.
         let last = if restore.opened_seq == record.cut_seq + 1 { number - 1 } else { number };
         let until_wall_us = record.since_wall_us.saturating_add(KEPT_US);

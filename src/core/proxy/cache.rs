@@ -129,8 +129,9 @@ impl ProxyRecordCache {
     }
 
     pub fn status(&self) -> CacheStatus {
-        let (objects, hits, misses) =
-            (self.records.borrow().len() as u64, self.hits.get(), self.misses.get());
+        let objects = self.records.borrow().len() as u64;
+        let hits = self.hits.get();
+        let misses = self.misses.get();
         CacheStatus { objects, bytes: self.bytes, bytes_max: self.bytes_max, hits, misses }
     }
 }

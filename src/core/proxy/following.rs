@@ -111,7 +111,8 @@ impl Proxy {
         let mut ping = pb::Ping { sent_us: self.now.mono_us, ..pb::Ping::default() };
         if self.nodes.followed() == Some(link) {
             let ProxyRegistration { sessions, loads, .. } = &mut self.enrollment;
-            (ping.follows, ping.takes_busy) = (true, true);
+            ping.follows = true;
+            ping.takes_busy = true;
             ping.clients = sessions.len() as u64;
             ping.oldest_seq = sessions.oldest_readable(self.now).0;
             ping.loaded_bytes = loads.report();
@@ -231,7 +232,8 @@ impl Proxy {
                 self.send(link, Kind::Register(self.registration(epoch)));
             }
         } else if requests.has_due(self.now) {
-            let (boot, incarnation) = (*id, self.incarnation);
+            let boot = *id;
+            let incarnation = self.incarnation;
             for (id, ask) in
                 requests.take_due(epoch, true, self.setup.sent_again_bytes_max, sessions, self.now)
             {
@@ -367,7 +369,8 @@ impl Proxy {
                 return Err(LinkError::OutOfOrder);
             }
             let oids: Vec<Oid> = change.oids.into_iter().map(Oid).collect();
-            (position.seq, position.commit_id) = (Seq(change.seq), Some(commit_id));
+            position.seq = Seq(change.seq);
+            position.commit_id = Some(commit_id);
             position.has_root = position.has_root || oids.contains(&Oid::ROOT);
             if !mutant!(CacheKeepsChanged) {
                 oids.iter().for_each(|oid| self.cache.remove(*oid));
@@ -377,8 +380,8 @@ impl Proxy {
         position.chain = Chain::from_slice(&feed.chain);
         position.acknowledged = position.acknowledged.max(Seq(feed.acknowledged_seq));
         if let Some(packed) = feed.packed {
-            let (generation, removed) =
-                (Generation(packed.generation), requests::oid_set(&packed.removed)?);
+            let generation = Generation(packed.generation);
+            let removed = requests::oid_set(&packed.removed)?;
             if generation <= position.generation {
                 return Err(LinkError::OutOfOrder);
             }
@@ -399,12 +402,14 @@ impl Proxy {
 
     /// Jumps to the position in a `Gap` message. The proxy's very first position also arrives in such a message.
     fn on_gap(&mut self, gap: pb::Gap) -> Result<(), LinkError> {
-        let (seq, generation) = (Seq(gap.seq), Generation(gap.generation));
+        let seq = Seq(gap.seq);
+        let generation = Generation(gap.generation);
         let before = self.enrollment.position.unwrap_or_default();
         if seq < before.seq || generation < before.generation {
             return Err(LinkError::OutOfOrder);
         }
-        let (has_root, proved_from) = (gap.has_root, before.proved_from.max(Seq(gap.proved_from)));
+        let has_root = gap.has_root;
+        let proved_from = before.proved_from.max(Seq(gap.proved_from));
         let after =
             FeedPosition { seq, generation, has_root, commit_id: None, proved_from, ..before };
         if self.enrollment.position.replace(after).is_some() {

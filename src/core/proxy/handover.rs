@@ -109,15 +109,19 @@ impl Proxy {
             RequestToMaster::Pack => Some((id, None)),
             _ => None,
         });
-        let (learned, waits, notices) =
-            (self.nodes.learned(), own.sessions.save_waits(), notices.collect());
+        let learned = self.nodes.learned();
+        let waits = own.sessions.save_waits();
+        let notices = notices.collect();
         let appendix =
             SavedProxyExtension { chain, commit_id, proved_from, learned, waits, notices };
-        let ((free, lent), (origin, epoch)) = (own.block.save(), self.nodes.cluster());
+        let (free, lent) = own.block.save();
+        let (origin, epoch) = self.nodes.cluster();
         let references = own.sessions.save_references();
         let threads = own.sessions.save_threads();
-        let (id, enrolled, incarnation, sessions) =
-            (own.id, own.index, self.incarnation, own.sessions.save());
+        let id = own.id;
+        let enrolled = own.index;
+        let incarnation = self.incarnation;
+        let sessions = own.sessions.save();
         let saved = SavedProxy {
             id,
             enrolled,
@@ -174,7 +178,8 @@ impl Proxy {
         let (threads, _): (SavedThreads, _) = take_optional(rest)?;
         let SavedProxy { id, seq, generation, has_root, .. } = saved;
         let mut proxy = Proxy::new(Setup { id, ..setup });
-        (proxy.incarnation, proxy.inherited) = (saved.incarnation, saved.sent);
+        proxy.incarnation = saved.incarnation;
+        proxy.inherited = saved.sent;
         if !saved.origin.is_empty() {
             proxy.nodes.add_learned(learned);
         }
@@ -183,8 +188,8 @@ impl Proxy {
         let acknowledged = Seq(0);
         let position =
             FeedPosition { seq, generation, acknowledged, has_root, chain, commit_id, proved_from };
-        (own.index, own.position) =
-            (saved.enrolled, (generation > Generation(0)).then_some(position));
+        own.index = saved.enrolled;
+        own.position = (generation > Generation(0)).then_some(position);
         own.block.restore(saved.free, saved.lent);
         own.sessions.restore(saved.sessions);
         own.sessions.restore_references(references);

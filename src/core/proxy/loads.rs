@@ -147,7 +147,8 @@ impl PendingLoads {
     /// Queues all sent loads again, for another node.
     pub fn start_over(&mut self) {
         self.unsent.append(&mut self.sent);
-        (self.arrived_bytes, self.reported_bytes) = (0, 0);
+        self.arrived_bytes = 0;
+        self.reported_bytes = 0;
     }
 
     /// The id of the oldest load.
@@ -165,7 +166,8 @@ impl PendingLoads {
     }
 
     pub fn report(&mut self) -> u64 {
-        (self.reported_bytes, self.unreported_pieces) = (self.arrived_bytes, 0);
+        self.reported_bytes = self.arrived_bytes;
+        self.unreported_pieces = 0;
         self.arrived_bytes
     }
 }

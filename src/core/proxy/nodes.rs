@@ -150,7 +150,8 @@ impl AwaitedAnswerTimes {
     }
 
     pub fn on_loaded(&mut self) {
-        (self.record, self.unchanged[1]) = (None, None);
+        self.record = None;
+        self.unchanged[1] = None;
     }
 
     /// A part of a long message has arrived, and everything else waits behind it.
@@ -178,7 +179,9 @@ impl AwaitedAnswerTimes {
     }
 
     pub fn restart(&mut self) {
-        (self.answer, self.record, self.feed) = (None, None, None);
+        self.answer = None;
+        self.record = None;
+        self.feed = None;
     }
 
     fn is_stuck(&mut self, pending: &OutstandingProxyRequests, newest: Seq, now: Now) -> bool {
@@ -241,7 +244,8 @@ impl NodeSelector {
     }
 
     pub fn stay_in(&mut self, origin: Bytes, epoch: Epoch) {
-        (self.origin, self.epoch) = (origin, epoch);
+        self.origin = origin;
+        self.epoch = epoch;
     }
 
     /// Returns to `epoch` after the cluster was rolled back. Also forgets the nodes' reports of later epochs, which may
@@ -340,7 +344,8 @@ impl NodeSelector {
         let working =
             self.all.iter().filter(|node| self.health(node, now) < NodeSuitability::Silent);
         let candidate = |node: &KnownNode| {
-            let (link, state) = (node.link.as_ref()?, node.state());
+            let link = node.link.as_ref()?;
+            let state = node.state();
             let round_trip_us =
                 link.round_trip_us.filter(|_| state.confirms && state.epoch == epoch.0)?;
             Some(ConfirmCandidate { link: link.id, state, round_trip_us })
@@ -469,7 +474,8 @@ impl NodeSelector {
         let count = self.all.len();
         let best = (0..count)
             .min_by_key(|at| (rank(*at), (*at + self.spread as usize % count) % count))?;
-        let (wanted, present) = (rank(best), self.followed.map(rank));
+        let wanted = rank(best);
+        let present = self.followed.map(rank);
         // A master that has missed a whole election is cut off from the others.
         let is_replaced = self.followed.map(|at| &self.all[at]).is_some_and(|node| {
             node.pong.sends_busy && node.state().is_master && node.state().epoch < self.epoch.0

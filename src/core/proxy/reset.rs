@@ -52,7 +52,8 @@ impl Proxy {
         slog::warn!(self.setup.log, "the cluster was put back to an earlier epoch"; "epoch" => epoch.0,
             "before" => self.nodes.cluster().1.0);
         // Otherwise the cluster would wait for the old enrollment until it expires.
-        let (id, enrolled) = (self.enrollment.id.0, self.enrollment.index);
+        let id = self.enrollment.id.0;
+        let enrolled = self.enrollment.index;
         if let Some(link) = self.nodes.followed().filter(|_| enrolled != 0) {
             self.incarnation += 1;
             self.send(link, Kind::Follow(Follow { proxy: id, ..Follow::default() }));
@@ -64,7 +65,8 @@ impl Proxy {
 
     /// Begins an enrollment, or ends the one with the index `enrolled`.
     fn register_without_sessions(&mut self, link: LinkId, epoch: Epoch, id: u64, enrolled: u64) {
-        let (incarnation, leaves) = (self.incarnation, enrolled != 0);
+        let incarnation = self.incarnation;
+        let leaves = enrolled != 0;
         let proxy = Some(Enrollment { incarnation, enrolled, leaves, ..Enrollment::default() });
         let register = Register { epoch: epoch.0, boot: id, proxy, ..Register::default() };
         self.send(link, Kind::Register(register));

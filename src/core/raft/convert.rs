@@ -108,7 +108,8 @@ pub fn conf_state(voters: &[NodeId], learners: &[NodeId]) -> eraftpb::ConfState 
         numbers.sort_unstable();
         numbers
     };
-    let (voters, learners) = (numbers(voters), numbers(learners));
+    let voters = numbers(voters);
+    let learners = numbers(learners);
     eraftpb::ConfState { voters, learners, ..Default::default() }
 }
 

@@ -467,8 +467,8 @@ impl Driver {
         self.settle(batch.ready, batch.installs, batch.held);
         if !self.pending.must && self.pending.ready != 0 {
             // Readies that came in the meantime and need no record of their own.
-            let (ready, held) =
-                (mem::take(&mut self.pending.ready), mem::take(&mut self.pending.held));
+            let ready = mem::take(&mut self.pending.ready);
+            let held = mem::take(&mut self.pending.held);
             self.settle(ready, 0, held);
         }
     }
@@ -578,7 +578,8 @@ impl Driver {
             // If a newer snapshot arrived in the meantime, that one will be returned instead.
             if log.snapshot_index() == installed {
                 let snapshot = log.snapshot(0, 0).expect("just looked at");
-                let (data, members) = (snapshot.data, snapshot.metadata.unwrap().conf_state);
+                let data = snapshot.data;
+                let members = snapshot.metadata.unwrap().conf_state;
                 // The snapshot includes these commands.
                 self.out.committed.clear();
                 self.out.restore = Some(data);

@@ -154,7 +154,8 @@ pub fn read_copies<'a>(
             [RecordAtOffset::Good { seq, payload, end }, _]
             | [_, RecordAtOffset::Good { seq, payload, end }] => {
                 contents.payloads.push(payload);
-                (contents.last_seq, contents.end) = (seq, end);
+                contents.last_seq = seq;
+                contents.end = end;
             }
             [_, RecordAtOffset::Bad] => {
                 return Err(damage(&contents, "both copies are damaged here"));

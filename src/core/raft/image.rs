@@ -79,7 +79,8 @@ impl LogImage {
         // A snapshot contains only committed entries, even if a later hard state is the first to say so.
         self.hard_state.commit = self.hard_state.commit.max(self.snapshot_index());
         if self.hard_state.commit > self.last_index() {
-            let (commit, last) = (self.hard_state.commit, self.last_index());
+            let commit = self.hard_state.commit;
+            let last = self.last_index();
             return Err(ImageError::CommitBeyond { commit, last });
         }
         Ok(())
@@ -105,7 +106,8 @@ impl LogImage {
     }
 
     fn take_entries(&mut self, entries: &[RaftEntry]) -> Result<(), ImageError> {
-        let (first, last) = (self.snapshot_index() + 1, self.last_index());
+        let first = self.snapshot_index() + 1;
+        let last = self.last_index();
         let found = entries[0].index;
         let greatest = entries.iter().map(|entry| entry.index.max(entry.term)).max().unwrap_or(0);
         if greatest >= NUMBER_MAX {

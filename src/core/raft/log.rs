@@ -121,7 +121,8 @@ impl RaftLog {
     /// there is no log.
     pub fn look(disk: &dyn Disk, prefix: &str) -> Result<Option<OpenedLogContent>, RaftLogError> {
         let [a, b] = NAMES.map(|name| read(disk, &format!("{prefix}{name}")));
-        let (a, b) = (a?, b?);
+        let a = a?;
+        let b = b?;
         if a.is_none() && b.is_none() {
             return Ok(None);
         }
@@ -189,7 +190,8 @@ impl RaftLog {
             let last_seq = contents.last_seq;
             let image = image.clone();
             let end_rewritten = end;
-            let (failed, looks) = (false, 0);
+            let failed = false;
+            let looks = 0;
             RaftLog { disk, files, generation, last_seq, end, end_rewritten, image, failed, looks }
         } else {
             repaired = Some(describe(&a, &b, &contents, left_over));
@@ -291,8 +293,10 @@ impl RaftLog {
             NAMES.iter().map(|name| disk.open(name)).collect()
         })?;
         let end = bytes.len() as u64;
-        let (last_seq, end_rewritten) = (seq, end);
-        let (failed, looks) = (false, 0);
+        let last_seq = seq;
+        let end_rewritten = end;
+        let failed = false;
+        let looks = 0;
         Ok(RaftLog { disk, files, generation, last_seq, end, end_rewritten, image, failed, looks })
     }
 }
@@ -371,8 +375,10 @@ fn describe(
         Some(bytes) => format!("{} bytes", bytes.len()),
     };
     let unfinished = if left_over { ", an unfinished rewrite" } else { "" };
-    let (a, b) = (state(a), state(b));
-    let (records, end) = (contents.payloads.len(), contents.end);
+    let a = state(a);
+    let b = state(b);
+    let records = contents.payloads.len();
+    let end = contents.end;
     format!("{}: {a}, {}: {b}{unfinished}; {records} records to byte {end}", NAMES[0], NAMES[1])
 }
 

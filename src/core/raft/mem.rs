@@ -44,7 +44,8 @@ impl MemLog {
     /// Replaces everything from the first entry's index on.
     pub fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
-        let (snapshot, last) = (self.snapshot_index(), self.last());
+        let snapshot = self.snapshot_index();
+        let last = self.last();
         let fits = first.index > snapshot && first.index <= last + 1;
         assert!(fits, "entry {} onto snapshot {snapshot}, last {last}", first.index);
         self.entries.truncate(self.at(first.index));
@@ -60,7 +61,8 @@ impl MemLog {
     /// Replaces the entries that this node's own snapshot covers.
     pub fn compact(&mut self, snapshot: Snapshot) {
         let index = snapshot.get_metadata().index;
-        let (present, last) = (self.snapshot_index(), self.last());
+        let present = self.snapshot_index();
+        let last = self.last();
         assert!(index > present && index <= last, "snapshot {index} in {present} to {last}");
         self.entries.drain(..=self.at(index));
         self.snapshot = snapshot;

@@ -84,7 +84,8 @@ impl TestDisk {
 
 impl Inode {
     fn crashed(&self, data: UnsyncedDataSurvival) -> Inode {
-        let (old, new) = (self.durable.len(), self.bytes.len());
+        let old = self.durable.len();
+        let new = self.bytes.len();
         let mut bytes = match data {
             UnsyncedDataSurvival::Nothing => self.durable.clone(),
             UnsyncedDataSurvival::Half
@@ -127,7 +128,8 @@ impl DiskFile for TestFile {
         let inner = self.disk.lock();
         let from = offset as usize;
         let bytes = inner.files[self.inode].bytes.get(from..from + buf.len());
-        let (name, wanted) = (self.name.clone(), buf.len() as u64);
+        let name = self.name.clone();
+        let wanted = buf.len() as u64;
         buf.copy_from_slice(bytes.ok_or(DiskError::Short { name, offset, wanted })?);
         Ok(())
     }

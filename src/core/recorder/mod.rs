@@ -164,7 +164,8 @@ impl Recorder {
 
     fn begin_segment(&mut self, core: &Core, now: Now) {
         self.end_segment();
-        (self.began_us, self.prepared) = (now.mono_us, 0);
+        self.began_us = now.mono_us;
+        self.prepared = 0;
         self.spare.clear();
         self.spare.reserve_exact(self.usual_bytes());
         let mut open = ReplayLog::new(std::mem::take(&mut self.spare), self.bytes_max / 4);

@@ -92,7 +92,8 @@ impl Recording {
             return Err(ReplayError::Damaged);
         }
         file.advance(MAGIC.len());
-        let (head, mut segments) = (replay_log::take(&mut frame(&mut file)?)?, Vec::new());
+        let head = replay_log::take(&mut frame(&mut file)?)?;
+        let mut segments = Vec::new();
         while !file.is_empty() {
             segments.push(frame(&mut file)?);
         }
@@ -113,7 +114,8 @@ impl Recording {
             while !segment.is_empty() {
                 let (outcome, shown) = step(&mut core, frame(&mut segment)?)?;
                 if done.steps == 0 {
-                    (done.first, done.last) = (number, number);
+                    done.first = number;
+                    done.last = number;
                 }
                 show(StepDescription {
                     number,
@@ -134,8 +136,9 @@ impl Recording {
 fn step(core: &mut Core, mut bytes: Bytes) -> Result<(Outcome, StepDescription), ReplayError> {
     let sum = bytes.split_off(bytes.len().checked_sub(4).ok_or(ReplayError::Damaged)?).get_u32();
     let (now, input, poll): (Now, Input, PollTiming) = replay_log::take(&mut bytes)?;
-    let (told, is_routine, mut out) =
-        (describe::input(&input), describe::is_routine(&input), Vec::new());
+    let told = describe::input(&input);
+    let is_routine = describe::is_routine(&input);
+    let mut out = Vec::new();
     replay_log::replay(bytes);
     let ran = catch_unwind(AssertUnwindSafe(|| core.step_in_round(now, input, poll, &mut out)));
     let has_read_all = replay_log::end_replay();

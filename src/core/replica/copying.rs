@@ -83,7 +83,8 @@ impl FileCopy {
 
     /// Reads the next `len` bytes from the source into memory.
     fn fetch(&self, state: &mut FileCopyProgress, len: usize) -> Result<(), DiskError> {
-        let (have, offset) = (state.pending.len(), state.written + state.pending.len() as u64);
+        let have = state.pending.len();
+        let offset = state.written + state.pending.len() as u64;
         state.pending.resize(have + len, 0);
         let read = self.ask(offset, &mut state.pending[have..]);
         match read {

@@ -108,7 +108,8 @@ fn common_bytes(
     file: &Arc<dyn DiskFile>,
     end: u64,
 ) -> Result<Option<u64>, ReplicaError> {
-    let (mut from, mut to) = (0, end.min(offer.len));
+    let mut from = 0;
+    let mut to = end.min(offer.len);
     for piece in PIECES {
         let Some(theirs) = locked(source).hashes(offer.id, from..to, piece)? else {
             return Ok(None);
@@ -123,7 +124,8 @@ fn common_bytes(
         }
         to = to.min(from + piece);
     }
-    let (mut ours, mut theirs) = (vec![0; (to - from) as usize], vec![0; (to - from) as usize]);
+    let mut ours = vec![0; (to - from) as usize];
+    let mut theirs = vec![0; (to - from) as usize];
     file.read_at(from, &mut ours)?;
     locked(source).read(offer.id, from, &mut theirs, to)?;
     let same = ours.iter().zip(&theirs).take_while(|(ours, theirs)| ours == theirs).count();
@@ -136,7 +138,8 @@ fn common_chain(
     offer: &FileOffer,
     ends: &[TransactionEnd],
 ) -> Result<usize, ReplicaError> {
-    let (mut same, mut other) = (0, ends.len());
+    let mut same = 0;
+    let mut other = ends.len();
     while same < other {
         let middle = same + (other - same) / 2;
         let is_same = match ends[middle].tip {

@@ -181,7 +181,8 @@ impl Replica {
                 .hashed_by((self.hashing)()),
         }
         .at_moment(until);
-        let (mut transactions, mut noted) = (0, written);
+        let mut transactions = 0;
+        let mut noted = written;
         let (reached, is_stopped) = loop {
             let progress = scan.step(STEP_BYTES, &mut |found| {
                 transactions +=

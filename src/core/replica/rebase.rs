@@ -78,7 +78,8 @@ impl MapShapeAndSeal {
     fn first_state(&self, len: u64, read: &mut ReadAt<'_>) -> Result<Option<TxMeta>, ReplicaError> {
         const EMPTY: usize = 8 + CHAIN_RECORD_LEN;
         let Some((_, seal, _)) = self.seal else { return Ok(None) };
-        let (mut at, mut last) = (self.map.end() + 8 + SEAL_RECORD_LEN as u64, seal);
+        let mut at = self.map.end() + 8 + SEAL_RECORD_LEN as u64;
+        let mut last = seal;
         while seal.is_restore() && at + EMPTY as u64 <= len {
             let mut bytes = vec![0; (len - at).min(FETCH) as usize / EMPTY * EMPTY];
             read(at, &mut bytes)?;
@@ -325,7 +326,8 @@ fn equalize(
     let Some(theirs) = locked(source).hashes(offer.id, 0..end, PIECE)? else {
         return fetch(source, offer, &**file, 0..end);
     };
-    let (mut moved, mut at) = (0, 0);
+    let mut moved = 0;
+    let mut at = 0;
     for hash in theirs {
         let mut ours = vec![0; (end - at).min(PIECE) as usize];
         file.read_at(at, &mut ours)?;

@@ -360,7 +360,8 @@ impl Replica {
         if ancestry == Ancestry::Unknown {
             self.copies += 1;
         } else {
-            (new.origin, new.archived) = (old.origin, old.archived.clone());
+            new.origin = old.origin;
+            new.archived = old.archived.clone();
         }
         if ancestry != Ancestry::Proved {
             report.way = UpdateMethod::Replaced { kept: self.keep_aside()? };
@@ -378,7 +379,8 @@ impl Replica {
         if have.is_changed {
             self.watch.trust();
         }
-        (have.is_changed, have.note) = (false, None);
+        have.is_changed = false;
+        have.note = None;
         self.have = Some(have);
         report
     }
@@ -391,7 +393,8 @@ impl Replica {
         have: &ReplicaState,
         offer: &FileOffer,
     ) -> Result<bool, ReplicaError> {
-        let (end, chain) = (have.reached.end, have.reached.chain());
+        let end = have.reached.end;
+        let chain = have.reached.chain();
         if offer.len < end {
             return Ok(false);
         }
@@ -431,7 +434,8 @@ impl Replica {
         offer: &FileOffer,
         have: &ReplicaState,
     ) -> Result<Option<String>, ReplicaError> {
-        let (from, to) = (have.reached.end, have.file.len()?);
+        let from = have.reached.end;
+        let to = have.file.len()?;
         if from == to {
             return Ok(None);
         }
@@ -439,7 +443,8 @@ impl Replica {
         let both = to.min(offer.len);
         while at < both {
             let len = (both - at).min(PIECE) as usize;
-            let (mut ours, mut theirs) = (vec![0; len], vec![0; len]);
+            let mut ours = vec![0; len];
+            let mut theirs = vec![0; len];
             have.file.read_at(at, &mut ours)?;
             locked(source).read(offer.id, at, &mut theirs, both)?;
             if ours != theirs {

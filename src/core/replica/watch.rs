@@ -53,7 +53,9 @@ impl ReplicaChangeDetector {
 
     /// Notes that the whole file has just been verified.
     pub fn trust(&mut self) {
-        (self.cleared, self.is_trusted, self.is_damaged) = (self.changes, true, false);
+        self.cleared = self.changes;
+        self.is_trusted = true;
+        self.is_damaged = false;
     }
 
     /// Whether the file must be read when it is opened, if its note has this stamp.
@@ -115,7 +117,8 @@ impl Replica {
             (None, None) => return Ok(true),
         };
         if !is_sound {
-            (self.watch.is_damaged, self.have) = (true, None);
+            self.watch.is_damaged = true;
+            self.have = None;
             return Ok(true);
         }
         let is_over = pass.at == pass.end;

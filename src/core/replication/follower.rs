@@ -178,7 +178,8 @@ impl FollowerProgress {
         {
             self.probe_again();
         }
-        let (prev, number) = (self.sent, self.number + 1);
+        let prev = self.sent;
+        let number = self.number + 1;
         match self.state {
             ReplicationMode::Probing { asked: Some((at, tries)), .. }
                 if now.since_ms(at) < PROBE_RETRY_MS << tries =>
@@ -242,7 +243,8 @@ impl FollowerProgress {
     /// The caller has sent an append without a piece that ends at `upto`.
     pub fn sent(&mut self, upto: Tip, bytes: u64, committed: Seq, now: Now) {
         self.number += 1;
-        (self.commit_sent, self.announce_us) = (self.commit_sent.max(committed), None);
+        self.commit_sent = self.commit_sent.max(committed);
+        self.announce_us = None;
         match &mut self.state {
             ReplicationMode::Probing { asked, .. } => {
                 let tries = asked.map_or(0, |(_, tries)| tries + 1);
@@ -262,13 +264,15 @@ impl FollowerProgress {
             return self.sent(self.sent, 0, committed, now);
         }
         self.number += 1;
-        (self.commit_sent, self.announce_us) = (self.commit_sent.max(committed), None);
+        self.commit_sent = self.commit_sent.max(committed);
+        self.announce_us = None;
         let upto = offset + bytes;
         let is_last = self.sent.offset + upto == end.offset;
         self.is_on_its_way(end.seq, bytes.max(1), !is_last, now);
         if is_last {
             self.finished = Some((self.number, end.seq));
-            (self.sent, self.partial) = (end, None);
+            self.sent = end;
+            self.partial = None;
         } else {
             let since = self.partial.map_or(self.number, |partial| partial.since);
             self.partial = Some(PiecewiseSendProgress { upto, since });
@@ -301,7 +305,8 @@ impl FollowerProgress {
             ReplicationMode::Streaming => {}
         }
         if said.durable.seq > self.sent.seq {
-            (self.sent, self.partial) = (said.durable, None);
+            self.sent = said.durable;
+            self.partial = None;
         }
         self.take_off(said.durable.seq, number, now);
         self.check_sent_pieces(&said, number);
@@ -412,7 +417,8 @@ impl FollowerProgress {
         };
         self.state = ReplicationMode::Probing { asked, first };
         self.sent = from;
-        (self.partial, self.finished) = (None, None);
+        self.partial = None;
+        self.finished = None;
         self.in_flight.clear();
         self.in_flight_bytes = 0;
     }

@@ -82,7 +82,8 @@ impl BaseFetchSources {
     /// Begins a new attempt: all members are asked again. Refusals stay in force.
     pub fn begin_again(&mut self) {
         for source in self.peers.values_mut() {
-            let (refused_until_us, refusals) = (source.refused_until_us, source.refusals);
+            let refused_until_us = source.refused_until_us;
+            let refusals = source.refusals;
             *source = FetchSourceHealth { refused_until_us, refusals, ..FetchSourceHealth::new() };
         }
     }
@@ -351,7 +352,8 @@ impl BlockFetchScheduler {
         let Some(source) = sources.peers.get_mut(&from) else { return };
         source.absent += 1;
         if source.absent >= ABSENT_MAX {
-            (source.absent, source.has) = (0, Some(false));
+            source.absent = 0;
+            source.has = Some(false);
             self.give_back_all_of(from, true);
         }
     }

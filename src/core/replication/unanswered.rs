@@ -39,7 +39,8 @@ impl UnansweredRequest {
                 RequestToMaster::CommitAgain { commit_id: commit.commit_id, copy: self.copies }
             }
             ask => {
-                (self.copies, self.is_questioned) = (self.copies.saturating_add(1), false);
+                self.copies = self.copies.saturating_add(1);
+                self.is_questioned = false;
                 ask.clone()
             }
         }
@@ -132,7 +133,8 @@ impl PendingMasterRequests {
     }
 
     pub fn register_again(&mut self) {
-        (self.registered, self.register_sent) = (None, None);
+        self.registered = None;
+        self.register_sent = None;
     }
 
     /// Registers and sends all requests again, since everything that was sent may be lost.

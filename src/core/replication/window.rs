@@ -81,9 +81,12 @@ impl SendWindow {
     /// `bytes` of the `in_flight` ones were acknowledged. They were sent at `sent`.
     pub fn acknowledged(&mut self, bytes: u64, in_flight: u64, sent: Now, now: Now) {
         let took_ms = now.since_ms(sent);
-        (self.last_ms, self.last) = (took_ms, now);
+        self.last_ms = took_ms;
+        self.last = now;
         if now.since_ms(self.since) >= FASTEST_VALID_MS {
-            (self.fastest_before_ms, self.fastest_ms, self.since) = (self.fastest_ms, took_ms, now);
+            self.fastest_before_ms = self.fastest_ms;
+            self.fastest_ms = took_ms;
+            self.since = now;
         }
         self.fastest_ms = self.fastest_ms.min(took_ms);
         let queued_ms = took_ms - self.fastest_ms.min(self.fastest_before_ms).min(took_ms);

@@ -54,7 +54,8 @@ impl VerifiedFile {
         let file = disk.open(name)?;
         let bytes = file.len()?;
         let scan = Scan::up_to(file.clone(), bytes).keeping_sums(BlockSums::new(0));
-        let (mut opening, mut seen) = (ShelfLoader::by(name, scan), AdoptionScanSummary::default());
+        let mut opening = ShelfLoader::by(name, scan);
+        let mut seen = AdoptionScanSummary::default();
         let mut end = run(&mut opening, &mut seen)?;
         if opening.scan().sealed().is_some() {
             file.sync()?;
@@ -120,7 +121,8 @@ fn seal(
     seen: AdoptionScanSummary,
     end: ScanResult,
 ) -> Result<Adopted, ShelfError> {
-    let (file, AdoptionScanSummary { base, twice, plain_transactions }) = (scan.file(), seen);
+    let file = scan.file();
+    let AdoptionScanSummary { base, twice, plain_transactions } = seen;
     if let Some(TornTail { offset, len }) = end.torn {
         return Err(ShelfError::Torn { name: name.to_owned(), offset, len });
     }

@@ -62,7 +62,8 @@ fn proves(file: &dyn DiskFile, at: u64, end: u64, chain: &Chain) -> Result<bool,
     let mut previous = [0; Chain::LEN];
     file.read_at(at - Chain::LEN as u64, &mut previous)?;
     hash.update(previous);
-    let (mut at, end) = (at + HEAD, end - Chain::LEN as u64);
+    let mut at = at + HEAD;
+    let end = end - Chain::LEN as u64;
     while at < end {
         let mut piece = vec![0; (end - at).min(PIECE) as usize];
         file.read_at(at, &mut piece)?;

@@ -96,7 +96,8 @@ pub(super) fn write(
     let mut oids = shelf.index().oids_after_base();
     oids.optimize();
     let entries = oids.len() + shelf.ends().len() as u64;
-    let (needed, free) = (24 * entries + tip.offset / 128 + SPARED_BYTES, disk.free_bytes()?);
+    let needed = 24 * entries + tip.offset / 128 + SPARED_BYTES;
+    let free = disk.free_bytes()?;
     if free < needed {
         return Err(DiskError::NoSpace { what: format!("write {INDEX}"), needed, free }.into());
     }
@@ -120,7 +121,10 @@ fn encode(
     sums: &BlockSums,
     oids: &RoaringTreemap,
 ) -> Result<(u64, PageOidsAndChecksums, u64), DiskError> {
-    let (file, ends, map, index) = (shelf.file(), shelf.ends(), shelf.offset_map(), shelf.index());
+    let file = shelf.file();
+    let ends = shelf.ends();
+    let map = shelf.offset_map();
+    let index = shelf.index();
     out.bytes(MAGIC)?;
     out.bytes(&ending_at::<SEAL_RECORD_LEN>(&*file, ends[0])?)?;
     out.list(ends, u64::to_be_bytes)?;
@@ -186,10 +190,13 @@ pub(super) fn read(
     let shape =
         OffsetMapLayout { start: from.number()?, width: from.number()?, slots: from.number()? };
     let map = OffsetMap::with_sums(file, shape, from.list(u32::from_be_bytes)?);
-    let (base_records, garbage) = (from.number()?, from.number()?);
-    let (used, unused) = (take_set(&mut from)?, take_set(&mut from)?);
+    let base_records = from.number()?;
+    let garbage = from.number()?;
+    let used = take_set(&mut from)?;
+    let unused = take_set(&mut from)?;
     let oids = take_set(&mut from)?;
-    let (start, mut directory) = (from.position(), PageOidsAndChecksums::default());
+    let start = from.position();
+    let mut directory = PageOidsAndChecksums::default();
     while let Some(page) = from.bytes(PAGE) {
         directory.add(page.try_into().ok()?);
     }

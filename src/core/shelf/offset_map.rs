@@ -59,7 +59,9 @@ impl OffsetMapLayout {
 
     /// Parses the head of the map at `start`; None if its numbers do not fit together.
     pub fn parse(start: u64, head: &[u8]) -> Option<OffsetMapLayout> {
-        let (bytes, width, slots) = (u64_at(head, 0)?, u64_at(head, 8)?, u64_at(head, 16)?);
+        let bytes = u64_at(head, 0)?;
+        let width = u64_at(head, 8)?;
+        let slots = u64_at(head, 16)?;
         let shape = OffsetMapLayout { start, width, slots };
         let fits = (1..=8).contains(&width) && width.checked_mul(slots)?.checked_add(16)? == bytes;
         shape.checked_end().filter(|_| fits)?;
@@ -260,7 +262,8 @@ impl OffsetMap {
             return Ok(None);
         }
         let per_block = self.shape.slots_per_block();
-        let (block, slot) = (oid.0 / per_block, (oid.0 % per_block) as usize);
+        let block = oid.0 / per_block;
+        let slot = (oid.0 % per_block) as usize;
         let width = self.shape.width as usize;
         // The file checks all its blocks itself on each read, because they were verified by the seal.
         if self.file.is_checked() {
@@ -293,7 +296,8 @@ impl OffsetMap {
         block: u64,
     ) -> Result<Option<Vec<u64>>, DiskError> {
         let Some(oids) = self.oids_of_block(block) else { return Ok(None) };
-        let (at, width) = (self.shape.slot_at(oids.start), self.shape.width as usize);
+        let at = self.shape.slot_at(oids.start);
+        let width = self.shape.width as usize;
         let mut bytes = vec![0; (oids.end - oids.start) as usize * width];
         file.read_at(at, &mut bytes)?;
         let is_sound = self.check(block, at, &bytes).is_ok();
@@ -331,7 +335,8 @@ impl OffsetMap {
 
     /// The offsets of all objects of the base, ascending.
     pub fn places(&self) -> Result<Vec<(u64, Oid)>, DiskError> {
-        let (start, mut places) = (self.shape.start, Vec::new());
+        let start = self.shape.start;
+        let mut places = Vec::new();
         self.for_each(|slot, value| {
             if value < start {
                 places.push((value, Oid(slot)));

@@ -149,7 +149,9 @@ impl ShelfLoader {
     /// Creates a loader from a scan that is at the beginning of the file.
     pub(super) fn by(name: &str, scan: Scan) -> ShelfLoader {
         let name = name.to_owned();
-        let (index, ends, recent) = (ObjectIndex::default(), Vec::new(), RecentChains::new());
+        let index = ObjectIndex::default();
+        let ends = Vec::new();
+        let recent = RecentChains::new();
         ShelfLoader { name, scan, index, ends, recent, seal: None, skipped: None }
     }
 
@@ -161,7 +163,8 @@ impl ShelfLoader {
         scan: impl FnOnce(BlockSums) -> Scan,
     ) -> ShelfLoader {
         let IndexFileContents { saved, seal, ends, recent, sums, base, index, .. } = prefix;
-        let (name, skipped) = (name.to_owned(), Some((saved, base)));
+        let name = name.to_owned();
+        let skipped = Some((saved, base));
         ShelfLoader { name, scan: scan(sums), index, ends, recent, seal: Some(seal), skipped }
     }
 

@@ -57,7 +57,8 @@ impl Reader {
     fn fill(&mut self, offset: u64, len: usize) -> Result<(), DiskError> {
         let kept = self.buffered(offset).len();
         self.buf.copy_within(self.filled - kept..self.filled, 0);
-        (self.start, self.filled) = (offset, kept);
+        self.start = offset;
+        self.filled = kept;
         // Ends on a block boundary: in a checked file, a read that ends inside a block needs further reads.
         let end = (offset + len.max(kept + READ) as u64).next_multiple_of(CHECK_BLOCK);
         let total = (end.min(self.end) - offset) as usize;
@@ -81,7 +82,8 @@ pub(super) fn sum_before(
     file: &Arc<dyn DiskFile>,
     end: u64,
 ) -> Result<(Chain, BlockSums), DiskError> {
-    let (mut hash, mut sums) = (Sha1::new(), BlockSums::new(0));
+    let mut hash = Sha1::new();
+    let mut sums = BlockSums::new(0);
     let mut reader = Reader::new(file.clone(), end);
     let mut at = 0;
     while at < end {

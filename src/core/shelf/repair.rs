@@ -220,7 +220,8 @@ fn base(
     let mut differing = Vec::new();
     for from in (0..seal.offset).step_by(PIECE as usize) {
         let to = seal.offset.min(from + PIECE);
-        let (ours, theirs) = (piece(file, from, to)?, piece(copy, from, to)?);
+        let ours = piece(file, from, to)?;
+        let theirs = piece(copy, from, to)?;
         let blocks = blocks_of(from, to).filter(|block| {
             let range = (block - from) as usize..(to.min(block + CHECK_BLOCK) - from) as usize;
             ours[range.clone()] != theirs[range]
@@ -279,7 +280,8 @@ fn mixed(
 ) -> Result<Vec<u8>, DiskError> {
     let mut bytes = piece(file, from, to)?;
     for block in chosen.range(from - from % CHECK_BLOCK..to) {
-        let (start, end) = (from.max(*block), to.min(block + CHECK_BLOCK));
+        let start = from.max(*block);
+        let end = to.min(block + CHECK_BLOCK);
         apply_patch(start, &piece(copy, start, end)?, from, &mut bytes);
     }
     Ok(bytes)

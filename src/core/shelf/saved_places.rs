@@ -82,7 +82,8 @@ impl SavedRecordOffsets {
     }
 
     fn read(&self, number: usize, wait: MayWaitForDisk) -> Result<Page, DiskError> {
-        let (at, mut page) = (self.offset_of(number), [0; PAGE]);
+        let at = self.offset_of(number);
+        let mut page = [0; PAGE];
         let read = match wait {
             MayWaitForDisk::Yes => self.file.read_at(at, &mut page),
             MayWaitForDisk::No => self.file.read_cached(at, &mut page),
@@ -173,7 +174,8 @@ impl<F: FnMut(&[u8]) -> Result<(), DiskError>> OffsetPageWriter<F> {
     fn end_page(&mut self) -> Result<(), DiskError> {
         self.directory.add(&self.page);
         (self.full)(&self.page)?;
-        (self.page, self.used) = ([0; PAGE], 0);
+        self.page = [0; PAGE];
+        self.used = 0;
         Ok(())
     }
 }

@@ -108,7 +108,8 @@ impl StepReadCache {
             match bytes {
                 Ok(bytes) => (kept.offset, kept.bytes) = (start, bytes),
                 Err(error) => {
-                    (kept.offset, kept.bytes) = (0, Bytes::new());
+                    kept.offset = 0;
+                    kept.bytes = Bytes::new();
                     return Some(Err(error));
                 }
             }

@@ -440,7 +440,8 @@ impl Shelf {
     /// the end of this range.
     fn bytes_onward(&self, offset: u64, len: u64) -> Result<Bytes, ShelfError> {
         let bytes = self.bytes(offset, len)?;
-        let (end, written) = (offset + len, self.written());
+        let end = offset + len;
+        let written = self.written();
         if end < written {
             self.file.will_read(end, len.min(written - end));
         }

@@ -150,7 +150,8 @@ impl Shelf {
     /// The smallest span whose chains verify the bytes `from..to`, as far as they are after the base. `bad` holds all
     /// suspect blocks, including those of these bytes. None if all bytes are in the base or after the tip.
     pub fn span(&self, from: u64, to: u64, bad: &BTreeSet<u64>) -> Option<TransactionSpan> {
-        let (from, to) = (from.max(self.base_end()), to.min(self.tip().offset));
+        let from = from.max(self.base_end());
+        let to = to.min(self.tip().offset);
         if from >= to {
             return None;
         }

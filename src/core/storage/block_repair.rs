@@ -138,7 +138,8 @@ pub(crate) fn apply_patches(patches: &BTreeMap<u64, Bytes>, offset: u64, bytes: 
 
 /// Copies the part of `patch` that overlaps `bytes`. In their file, `patch` is at `at` and `bytes` are at `offset`.
 pub(crate) fn apply_patch(at: u64, patch: &[u8], offset: u64, bytes: &mut [u8]) {
-    let (from, to) = (offset.max(at), (offset + bytes.len() as u64).min(at + patch.len() as u64));
+    let from = offset.max(at);
+    let to = (offset + bytes.len() as u64).min(at + patch.len() as u64);
     if from < to {
         bytes[(from - offset) as usize..(to - offset) as usize]
             .copy_from_slice(&patch[(from - at) as usize..(to - at) as usize]);

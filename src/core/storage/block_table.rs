@@ -85,12 +85,14 @@ impl BlockSums {
 
 /// Splits bytes at the ends of blocks. Returns each part with its offset.
 pub(super) fn in_blocks(offset: u64, bytes: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
-    let (mut at, mut rest) = (offset, bytes);
+    let mut at = offset;
+    let mut rest = bytes;
     std::iter::from_fn(move || {
         let room = (CHECK_BLOCK - at % CHECK_BLOCK).min(rest.len() as u64) as usize;
         let (part, others) = rest.split_at(room);
         let begins = at;
-        (at, rest) = (at + room as u64, others);
+        at = at + room as u64;
+        rest = others;
         (!part.is_empty()).then_some((begins, part))
     })
 }
@@ -138,7 +140,8 @@ impl BlockChecksumTable {
             return;
         }
         for block in range.start / CHECK_BLOCK..=(range.end - 1) / CHECK_BLOCK {
-            let (from, to) = (block * CHECK_BLOCK, (block + 1) * CHECK_BLOCK);
+            let from = block * CHECK_BLOCK;
+            let to = (block + 1) * CHECK_BLOCK;
             match self.whole_sum(block) {
                 Some(sum) => out.push(PartialBlockChecksum { from, to, sum: Some(sum) }),
                 None if self.pieces.is_empty() => {}

@@ -134,7 +134,8 @@ impl CheckedDisk {
         data: String,
         table: Arc<FileChecksumState>,
     ) -> Arc<dyn DiskFile> {
-        let (disk, counts) = (self.disk.clone(), self.counts.clone());
+        let disk = self.disk.clone();
+        let counts = self.counts.clone();
         Arc::new(CheckedFile { file, table, counts, disk, data })
     }
 }

@@ -183,7 +183,8 @@ fn make_room(disk: &dyn Disk, copy: &str, bytes: u64) -> Result<(), DiskError> {
 
 /// Copies the file and compares the copy. The content is durable when this returns, but not the name.
 pub fn copy(disk: &dyn Disk, file: &dyn DiskFile, to: &str) -> Result<(), DiskError> {
-    let (made, len) = (disk.create(to)?, file.len()?);
+    let made = disk.create(to)?;
+    let len = file.len()?;
     let pieces = || (0..len).step_by(PIECE as usize).map(|at| (at, PIECE.min(len - at) as usize));
     for (at, bytes) in pieces() {
         made.write_at(at, &read(file, at, bytes)?)?;

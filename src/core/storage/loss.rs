@@ -69,7 +69,8 @@ pub fn read(disk: &dyn Disk, promised: Epoch) -> Result<Option<LossBound>, DiskE
     let file = disk.open(RECOVERING)?;
     let mut bytes = vec![0; (file.len()? as usize).min(LEN)];
     file.read_at(0, &mut bytes)?;
-    let (generation, end) = (Generation(u64::MAX), u64::MAX);
+    let generation = Generation(u64::MAX);
+    let end = u64::MAX;
     let unknown = LossBound { epoch: promised, generation, end, bound: None };
     Ok(Some(decode(&bytes).unwrap_or(unknown)))
 }
@@ -124,10 +125,12 @@ fn decode(bytes: &[u8]) -> Option<LossBound> {
     }
     let number = |at: usize| Some(u64::from_be_bytes(*fields.get(at..)?.first_chunk()?));
     let bound = (number(24) == Some(1)).then(|| {
-        let (epoch, seq) = (Epoch(number(32)?), Seq(number(40)?));
+        let epoch = Epoch(number(32)?);
+        let seq = Seq(number(40)?);
         Some(Tip { epoch, seq, offset: number(48)?, chain: Chain::from_slice(&fields[56..])? })
     });
-    let (epoch, generation) = (Epoch(number(0)?), Generation(number(8)?));
+    let epoch = Epoch(number(0)?);
+    let generation = Generation(number(8)?);
     Some(LossBound { epoch, generation, end: number(16)?, bound: bound.flatten() })
 }
 

@@ -142,7 +142,8 @@ impl DiskFile for MemFile {
     fn lead_to(&self, name: &str) -> Result<(), DiskError> {
         let missing = || DiskError::Missing { verb: "open", name: name.to_owned() };
         let content = self.disk.content(name).ok_or_else(missing)?;
-        let (bytes, before) = (lock(&content).clone(), self.bytes());
+        let bytes = lock(&content).clone();
+        let before = self.bytes();
         // The names that still lead to this file keep the old bytes.
         for entry in lock(&self.disk.names).values_mut() {
             if matches!(entry, MemDirEntry::File(content) if Arc::ptr_eq(content, &self.content)) {

@@ -71,9 +71,12 @@ impl SetAsideFile {
         let mut lines = str::from_utf8(text).ok()?.lines();
         let mut words = lines.next()?.splitn(6, ' ');
         let mut number = || words.next()?.parse::<u64>().ok();
-        let (generation, epoch) = (Generation(number()?), Epoch(number()?));
-        let (end, synced) = (number()?, number()?);
-        let (is_all, file) = (words.next()?.parse().ok()?, words.next()?.to_owned());
+        let generation = Generation(number()?);
+        let epoch = Epoch(number()?);
+        let end = number()?;
+        let synced = number()?;
+        let is_all = words.next()?.parse().ok()?;
+        let file = words.next()?.to_owned();
         let piece = |line: &str| {
             let (offset, name) = line.split_once(' ')?;
             Some(SetAsidePiece { offset: offset.parse().ok()?, name: name.to_owned() })
@@ -113,7 +116,9 @@ fn find(disk: &dyn Disk, loss: &LossBound) -> Result<Option<SetAsideFile>, DiskE
             && chain == bound.chain.0
             && let Some(generation) = known.or(generation_of(file))
         {
-            let (epoch, end, file) = (loss.epoch, bound.offset, file.to_owned());
+            let epoch = loss.epoch;
+            let end = bound.offset;
+            let file = file.to_owned();
             let pieces = vec![SetAsidePiece { offset, name }];
             return Ok(Some(SetAsideFile {
                 generation,

@@ -184,8 +184,8 @@ impl SavedChecksumTable {
             let there = len.saturating_sub(start).min(sums.len() as u64 * CHECK_BLOCK) as usize;
             let is_read = file.read_unchecked(start, &mut bytes[..there]).is_ok();
             for (block, sum) in (0_u64..).zip(sums) {
-                let (from, to) =
-                    ((block * CHECK_BLOCK) as usize, ((block + 1) * CHECK_BLOCK) as usize);
+                let from = (block * CHECK_BLOCK) as usize;
+                let to = ((block + 1) * CHECK_BLOCK) as usize;
                 let is_good = is_read
                     && to <= there
                     && sum.is_none_or(|sum| crc32c::crc32c(&bytes[from..to]) == sum);

@@ -237,7 +237,9 @@ fn join(
     tasks: &mut Peekable<std::vec::IntoIter<(u64, DiskTask)>>,
 ) -> (Vec<u64>, Bytes) {
     let (number, bytes) = first;
-    let (mut numbers, mut len, mut parts) = (vec![number], bytes.len(), vec![bytes]);
+    let mut numbers = vec![number];
+    let mut len = bytes.len();
+    let mut parts = vec![bytes];
     let fits = |(_, task): &(u64, DiskTask), len: usize| match task {
         DiskTask::Append { file: other, offset: at, bytes } => {
             Arc::ptr_eq(file, other)
@@ -384,7 +386,8 @@ fn cut_back(
     let mut at = offset;
     while at < end {
         let len = CHUNK.min(end - at) as usize;
-        let (mut cut, mut copy) = (vec![0; len], vec![0; len]);
+        let mut cut = vec![0; len];
+        let mut copy = vec![0; len];
         file.read_unchecked(at, &mut cut)?;
         kept.read_at(header.len() as u64 + at - offset, &mut copy)?;
         if cut != copy {

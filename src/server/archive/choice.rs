@@ -87,7 +87,8 @@ pub fn choose(survey: &mut ArchiveListing, moment: Option<Moment>) -> Result<Cho
     let folders = in_effect(survey, moment)?;
     let mut lack: Option<(u32, RestoreObstacle)> = None;
     // Where the folder after the present one begins, and its timeline.
-    let (mut first, mut first_timeline) = (None::<TransactionRef>, 0);
+    let mut first = None::<TransactionRef>;
+    let mut first_timeline = 0;
     for nth in (0..folders).rev() {
         let is_last = nth + 1 == survey.folders.len();
         let folder = &mut survey.folders[nth];
@@ -98,7 +99,8 @@ pub fn choose(survey: &mut ArchiveListing, moment: Option<Moment>) -> Result<Cho
         folder.examine()?;
         let begins = folder.furthest().1.first;
         if begins.is_some_and(|begins| is_before(moment, begins)) {
-            (first, first_timeline) = (begins, folder.name.timeline);
+            first = begins;
+            first_timeline = folder.name.timeline;
             continue;
         }
         let fault = folder.fault();

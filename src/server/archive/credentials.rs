@@ -11,7 +11,8 @@ pub(super) fn read(path: &str, profile: &str) -> Result<BTreeMap<String, String>
 }
 
 fn parse(text: &str, profile: &str) -> Result<BTreeMap<String, String>, String> {
-    let (mut keys, mut section) = (BTreeMap::new(), "default");
+    let mut keys = BTreeMap::new();
+    let mut section = "default";
     for line in text.trim_start_matches('\u{feff}').lines().map(str::trim) {
         if let Some((name, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
             section = name.trim();

@@ -95,7 +95,8 @@ impl Folder {
         self.find_row()?;
         if self.fault().is_some() && !self.name.is_version_1() {
             // A writer may have added objects since the listing.
-            let (store, name) = (self.store.clone(), self.name.clone());
+            let store = self.store.clone();
+            let name = self.name.clone();
             store.list(Some(name.as_str()), &mut |_, object| self.add_listed(object))?;
             self.find_row()?;
         }
@@ -197,7 +198,8 @@ impl Folder {
 
     /// Names what is missing after the row.
     fn gap(&self) -> String {
-        let (name, from) = (&self.name, self.end());
+        let name = &self.name;
+        let from = self.end();
         if let Some((piece, why)) =
             self.bad.iter().find(|(piece, _)| piece.from <= from && from < piece.to)
         {
@@ -278,7 +280,8 @@ impl Folder {
 
     fn check_from(&mut self, offset: u64) -> Result<(), ReplicaError> {
         loop {
-            let (fetcher, row) = (self.open(), self.row.clone());
+            let fetcher = self.open();
+            let row = self.row.clone();
             let read = row.iter().enumerate().try_for_each(|(nth, piece)| {
                 if piece.to > offset && !self.sound.contains(piece) {
                     fetcher.piece(nth)?;
@@ -304,7 +307,8 @@ impl Folder {
             piece: piece.to_string(),
             summary: of_object(summary)?.unwrap_or_default(),
         };
-        (self.head, self.known_end) = (Some(Ok(head)), 0);
+        self.head = Some(Ok(head));
+        self.known_end = 0;
         self.find_row()?;
         self.rival = None;
         Ok(true)
@@ -339,8 +343,8 @@ impl Folder {
             });
             match (read, fetcher.take_bad()) {
                 (Ok((summary, agrees)), _) => {
-                    (self.summary, self.rival) =
-                        (summary, beside.filter(|_| agrees == Some(false)));
+                    self.summary = summary;
+                    self.rival = beside.filter(|_| agrees == Some(false));
                     return Ok(());
                 }
                 (Err(_), Some((piece, why))) => self.take_out(piece, why.to_string()),

@@ -88,7 +88,9 @@ impl ArchiveHealthTracker {
         let keys = key_names(recipients).join(",");
         // Version 0.3.0 did not report its keys.
         if known.keys != keys && !known.folder.is_empty() {
-            (known.current_wall_us, known.first_wall_us, known.verified_wall_us) = (0, 0, 0);
+            known.current_wall_us = 0;
+            known.first_wall_us = 0;
+            known.verified_wall_us = 0;
             known.verification = None;
         }
         let report = ArchiveReport { keys, error: String::new(), ..known };
@@ -130,8 +132,11 @@ impl ArchiveHealthTracker {
         if (&folder, end) != (&report.folder, report.end) {
             report.verification.get_or_insert_default().uploads += 1;
         }
-        (report.folder, report.end) = (folder, end);
-        (report.generation, report.seq, report.current_wall_us) = (generation, seq, current_us);
+        report.folder = folder;
+        report.end = end;
+        report.generation = generation;
+        report.seq = seq;
+        report.current_wall_us = current_us;
         report.missing.clear();
         !std::mem::take(&mut report.error).is_empty()
     }
@@ -279,8 +284,9 @@ impl ArchiveHealthTracker {
         let mut report = self.lock();
         let pass = report.verification.get_or_insert_default();
         if FolderName::parse(&pass.fault_folder) <= FolderName::parse(folder) {
-            (pass.fault_folder, pass.fault_offset, pass.fault) =
-                (folder.to_owned(), offset, shortened(why));
+            pass.fault_folder = folder.to_owned();
+            pass.fault_offset = offset;
+            pass.fault = shortened(why);
         }
     }
 }

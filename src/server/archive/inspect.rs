@@ -162,7 +162,8 @@ pub fn gap(
     before: &RestorableRange,
     after: &RestorableRange,
 ) -> Option<(TransactionRef, TransactionRef)> {
-    let (last, first) = (before.whole.as_ref()?.last?, after.first?);
+    let last = before.whole.as_ref()?.last?;
+    let first = after.first?;
     (before.timeline == after.timeline && first.seq > last.seq + 1).then_some((last, first))
 }
 

@@ -130,7 +130,8 @@ impl Piece {
             [from, to, parent, hash] => (from, to, Some(Chain::from_hex(parent)?), hash),
             _ => return None,
         };
-        let (from, to) = (from.parse().ok()?, to.parse().ok()?);
+        let from = from.parse().ok()?;
+        let to = to.parse().ok()?;
         let piece = Piece { from, to, parent, hash: Chain::from_hex(hash)? };
         (from < to && piece.len() <= PIECE_BYTES_MAX).then_some(piece)
     }

@@ -139,9 +139,11 @@ impl LastCompleteTransaction {
             ScanResumePoint { end: self.end, foreign: self.foreign, ..ScanResumePoint::default() };
         if let Some(last) = &self.chained {
             let previous_chain = Chain::from_hex(&last.previous_chain)?;
-            let (generation, cut) = (Generation(last.generation), Seq(last.cut));
-            let (epoch, seq, chain) =
-                (Epoch(last.epoch), Seq(last.seq), Chain::from_hex(&last.chain)?);
+            let generation = Generation(last.generation);
+            let cut = Seq(last.cut);
+            let epoch = Epoch(last.epoch);
+            let seq = Seq(last.seq);
+            let chain = Chain::from_hex(&last.chain)?;
             let tip = Tip { epoch, seq, offset: last.offset, chain };
             reached.sealed = Some((SealInfo { generation, cut, previous_chain }, tip));
             reached.time_us = last.time_us;

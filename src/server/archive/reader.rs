@@ -71,7 +71,8 @@ impl Reader {
         place: &str,
         restore_point: RestorePoint,
     ) -> Arc<Mutex<Reader>> {
-        let (place, offered) = (place.to_owned(), Vec::new());
+        let place = place.to_owned();
+        let offered = Vec::new();
         Arc::new(Mutex::new(Reader {
             store,
             place,
@@ -172,8 +173,8 @@ impl Reader {
     /// A remark for the user about the state that was offered, if there is something to point out.
     pub fn remark(&self) -> Option<String> {
         let survey = self.survey.as_ref()?;
-        let (chosen, newest) =
-            (&survey.folders[self.offered.first()?.0].name, &survey.folders.last()?.name);
+        let chosen = &survey.folders[self.offered.first()?.0].name;
+        let newest = &survey.folders.last()?.name;
         if chosen.timeline < newest.timeline {
             return Some(format!(
                 "this state belongs to timeline {}; a rollback has since started timeline {}, which may lack the last \
@@ -263,7 +264,8 @@ impl Source for Reader {
     ) -> Result<Option<Vec<Chain>>, SourceError> {
         let mut hashes = Vec::new();
         for from in range.clone().step_by(piece.max(1) as usize) {
-            let (mut sha, end) = (Sha1::new(), range.end.min(from + piece));
+            let mut sha = Sha1::new();
+            let end = range.end.min(from + piece);
             for at in (from..end).step_by(HASH_BYTES as usize) {
                 let mut bytes = vec![0; (end - at).min(HASH_BYTES) as usize];
                 self.read(file, at, &mut bytes, end)?;
@@ -276,7 +278,8 @@ impl Source for Reader {
 
     fn wait(&mut self, within: Duration) -> Result<(), SourceError> {
         sleep(within);
-        (self.survey, self.offered) = (None, Vec::new());
+        self.survey = None;
+        self.offered = Vec::new();
         Ok(())
     }
 }

@@ -117,7 +117,8 @@ impl FileToArchive<'_> {
         let was_in = was_in.filter(|folder| folder.timeline == name.timeline);
         let is_ours = name.database == Some(self.database())
             || was_in.as_ref().is_some_and(|folder| folder.database == name.database);
-        let (ours, theirs) = (self.base.generation, name.base.generation);
+        let ours = self.base.generation;
+        let theirs = name.base.generation;
         if *self.base == name.base && (is_ours || ours > Some(1)) {
             FileToFolderRelation::Continues
         } else if was_in.as_ref() == Some(name) || (is_ours && ours > theirs) {
@@ -162,11 +163,13 @@ impl FileToArchive<'_> {
         seal: &SealInfo,
         last: &SealAndChainTip,
     ) -> Result<FileToFolderRelation, ReplicaError> {
-        let (mut seq, mut chain) = (seal.cut.0, seal.previous_chain);
+        let mut seq = seal.cut.0;
+        let mut chain = seal.previous_chain;
         let scan = Scan::up_to(self.held.file.clone(), self.held.end).skipping_base();
         scan.at_moment(Some(Moment::Seq(Seq(last.seq)))).finish(&mut |found| {
             if let ScanItem::Chained { bytes, meta, .. } = found {
-                (seq, chain) = (meta.seq.0, rechain(&chain, bytes).chain);
+                seq = meta.seq.0;
+                chain = rechain(&chain, bytes).chain;
             }
         })?;
         Ok(if seq < last.seq {

@@ -266,7 +266,8 @@ impl Store for S3Store {
     }
 
     fn put(&self, folder: &str, name: &str, bytes: Bytes) -> Result<(), SourceError> {
-        let (path, len) = (self.path(folder, name), bytes.len() as u64);
+        let path = self.path(folder, name);
+        let len = bytes.len() as u64;
         let send = |with_checksum| {
             self.wait(len, self.client(with_checksum)?.put(&path, bytes.clone().into()))
         };

@@ -25,7 +25,8 @@ pub struct ArchiveListing {
 impl ArchiveListing {
     pub fn of(store: &Arc<dyn Store>) -> Result<ArchiveListing, SourceError> {
         let mut found: BTreeMap<String, Folder> = BTreeMap::new();
-        let (mut objects, mut later) = (0, None);
+        let mut objects = 0;
+        let mut later = None;
         store.list(None, &mut |folder, object| {
             objects += 1;
             if !found.contains_key(folder) {

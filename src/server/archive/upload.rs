@@ -41,8 +41,10 @@ pub fn plan(
         None => Scan::up_to(held.file.clone(), held.end).expecting_chain()?,
     };
     // The states before and after the scan's last step.
-    let (mut before, mut now) = (scan.reached(), scan.reached());
-    let (mut first, mut previous) = (summary.first, after);
+    let mut before = scan.reached();
+    let mut now = scan.reached();
+    let mut first = summary.first;
+    let mut previous = after;
     // In a restored file, the transactions up to the seal's epoch are the previous file's history: no restore points.
     let restore = seal_of(&held.file)?.map(|(_, meta, _)| meta).filter(TxMeta::is_restore);
     while from < held.end {
@@ -66,14 +68,17 @@ pub fn plan(
             if !matches!(progress, ScanStepResult::More) && scan.position().0 < held.end {
                 return Err(scan.corrupt("a transaction is not complete any more").into());
             }
-            (before, now) = (now, scan.reached());
+            before = now;
+            now = scan.reached();
         }
         let reached = [now, before].into_iter().flatten().find(|reached| reached.end <= to);
-        (summary.first, summary.state) = (first, reached.as_ref().map(LastCompleteTransaction::of));
+        summary.first = first;
+        summary.state = reached.as_ref().map(LastCompleteTransaction::of);
         let piece = Piece::after(previous.as_ref(), &read(held, from, to)?);
         let current_us = summary.current_us.filter(|_| to == held.end);
         plan.pieces.push((piece, PieceSummary { current_us, ..summary.clone() }));
-        (from, previous) = (to, Some(piece));
+        from = to;
+        previous = Some(piece);
     }
     Ok(plan)
 }

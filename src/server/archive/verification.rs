@@ -62,7 +62,9 @@ impl ArchiveHealthTracker {
                 && pass.folder == pass.fault_folder
                 && now_us.abs_diff(pass.started_wall_us) >= every_us;
             if pass.started_wall_us == 0 || is_stuck {
-                (pass.started_wall_us, pass.folder, pass.offset) = (now_us, String::new(), 0);
+                pass.started_wall_us = now_us;
+                pass.folder = String::new();
+                pass.offset = 0;
             }
             (FolderName::parse(&pass.folder), pass.offset)
         });

@@ -14,7 +14,8 @@ const FULL_BYTES: u64 = 64 << 20;
 
 /// The pieces that cover the file from its first byte on, as far as that goes. Those of two writers may overlap.
 pub fn row(pieces: &BTreeSet<Piece>) -> Vec<Piece> {
-    let (mut row, mut end) = (Vec::new(), 0);
+    let mut row = Vec::new();
+    let mut end = 0;
     let mut pieces = pieces.iter().peekable();
     loop {
         let touching = std::iter::from_fn(|| pieces.next_if(|piece| piece.from <= end));

@@ -289,7 +289,8 @@ impl Writer {
             newest.examine()?;
             if self.verifies_all { newest.check_row()? } else { newest.check_beyond_head()? }
         }
-        (self.seen, self.updates_since_listing) = (Instant::now(), 0);
+        self.seen = Instant::now();
+        self.updates_since_listing = 0;
         let said = survey.folders.last().map(|newest| newest.furthest().1);
         let said_us =
             said.and_then(|said| said.current_us.max(said.last().map(|last| last.time_us)));
@@ -508,7 +509,8 @@ impl Writer {
         // An interrupted upload may have used other keys.
         if self.store.keys().encrypts() {
             let names = &self.store.keys().names;
-            let (store, name) = (&*self.store, folder.name.clone());
+            let store = &*self.store;
+            let name = folder.name.clone();
             folder.pieces.retain(|piece| {
                 object::get_summary(store, &name, piece)
                     .is_ok_and(|summary| summary.recipients == *names)
@@ -526,7 +528,8 @@ impl Writer {
             .zip(summary.first)
             .filter(|(from, to)| !is_rollback && to.seq > from.seq + 1)
         {
-            let (from, to) = (words::point(from), words::point(to));
+            let from = words::point(from);
+            let to = words::point(to);
             self.remarks.push(format!(
                 "it lacks the states between {from} and {to}, which a pack has removed"
             ));

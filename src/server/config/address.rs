@@ -95,7 +95,8 @@ pub fn host_and_port(address: &str) -> Option<(&str, u16)> {
 /// Splits a list at commas or spaces. A socket's name may contain either, so it ends only at a comma followed by a
 /// space.
 pub fn split_list(text: &str) -> Vec<String> {
-    let (mut entries, mut rest) = (Vec::new(), text);
+    let mut entries = Vec::new();
+    let mut rest = text;
     let is_separator = |c: char| c == ',' || c.is_whitespace();
     loop {
         rest = rest.trim_matches(is_separator);

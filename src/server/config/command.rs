@@ -64,8 +64,10 @@ fn examine(
         ));
     }
     let config = Config::load(file, overrides)?;
-    let (me, count) = (config.me(), config.members.len());
-    let (name, cluster) = (&me.name, &config.cluster);
+    let me = config.me();
+    let count = config.members.len();
+    let name = &me.name;
+    let cluster = &config.cluster;
     let what = match config.join {
         None => format!("node {name} ({}) of cluster {cluster} with {count} members", me.id),
         Some(_) => format!("node {name} of cluster {cluster}, at {}", me.peer),

@@ -117,7 +117,8 @@ impl Config {
             Ok(keys) => keys,
             Err(error) => return found.push(HostConfigProblem::Wrong(format!("tls: {error}"))),
         };
-        let (identity, me) = (&keys.identity, &self.me().name);
+        let identity = &keys.identity;
+        let me = &self.me().name;
         let cert = files.cert.display();
         if (identity.role, &identity.cluster, &identity.name) != (Role::Node, &self.cluster, me) {
             found.push(HostConfigProblem::Wrong(format!(
@@ -184,7 +185,8 @@ impl Config {
             )));
         }
         for member in self.members.iter().filter(|member| member.id != self.node) {
-            let (peer, name) = (&member.peer, &member.name);
+            let peer = &member.peer;
+            let name = &member.name;
             let address = host_and_port(peer).and_then(|(host, _)| host.parse().ok());
             if address.is_some_and(|address| !self.listen.allow.peer.contains(address)) {
                 found.push(HostConfigProblem::Wrong(format!(

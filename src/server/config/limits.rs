@@ -115,7 +115,8 @@ fn value(
     default: &str,
     range: RangeInclusive<u64>,
 ) -> Result<u64> {
-    let (value, (least, most)) = (given.unwrap_or_else(|| unit.read(default)), range.into_inner());
+    let value = given.unwrap_or_else(|| unit.read(default));
+    let (least, most) = range.into_inner();
     let why = match unit {
         _ if (least..=most).contains(&value) => return Ok(value),
         LimitUnit::Time => format!("is out of range: {least}ms to {}d", most / 86_400_000),

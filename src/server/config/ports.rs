@@ -58,7 +58,8 @@ pub(super) fn check_listeners(
             None => allow.durus.clone(),
             given => Networks::check(&key("allow"), given)?,
         };
-        let (own, bytes) = (&raw.limits, raw.limits.transaction_bytes_max.map(|size| size.0));
+        let own = &raw.limits;
+        let bytes = raw.limits.transaction_bytes_max.map(|size| size.0);
         let access = ListenerPolicy {
             read_only: raw.read_only,
             transaction_bytes_max: at_most(

@@ -25,7 +25,8 @@ impl DirectorySwapGuard {
         let Some(disk) = text.lines().find(|line| line.starts_with("disk")) else {
             return Ok(());
         };
-        let (id, mut seen) = ((directory.dev(), directory.ino()), lock(&self.0));
+        let id = (directory.dev(), directory.ino());
+        let mut seen = lock(&self.0);
         if seen.as_ref().is_some_and(|(own_id, own_disk)| *own_id != id && own_disk != disk) {
             return Err(io::Error::other(
                 "another node's directory has appeared at this path, perhaps because a disk was mounted late. It was \

@@ -283,7 +283,8 @@ impl PosixDisk {
         let unreadable = |error| failed("list", dir)(error);
         for entry in fs::read_dir(dir).map_err(unreadable)? {
             let entry = entry.map_err(unreadable)?;
-            let (path, kind) = (entry.path(), entry.file_type().map_err(unreadable)?);
+            let path = entry.path();
+            let kind = entry.file_type().map_err(unreadable)?;
             // This program creates only names in UTF-8.
             let Some(name) = path.strip_prefix(&self.root).unwrap_or(&path).to_str() else {
                 continue;
@@ -484,7 +485,8 @@ struct DescriptorAndInode {
 impl SharedOpenFile {
     fn new(file: File, key: (u64, u64), shared: Arc<SharedDiskState>) -> SharedOpenFile {
         let opened = DescriptorAndInode { file: Some(Arc::new(file)), key };
-        let (failed, always_waits) = (AtomicBool::new(false), AtomicBool::new(false));
+        let failed = AtomicBool::new(false);
+        let always_waits = AtomicBool::new(false);
         SharedOpenFile { opened: RwLock::new(opened), shared, failed, always_waits }
     }
 
@@ -593,7 +595,8 @@ impl DiskFile for PosixFile {
         if self.inner.always_waits.load(Ordering::Relaxed) {
             return self.read_at(offset, buf);
         }
-        let (file, wanted) = (self.inner.file(), buf.len());
+        let file = self.inner.file();
+        let wanted = buf.len();
         let mut parts = [io::IoSliceMut::new(buf)];
         match rustix::io::preadv2(&file, &mut parts, offset, ReadWriteFlags::NOWAIT) {
             Ok(read) if read == wanted => Ok(()),

@@ -181,8 +181,8 @@ impl Issuer {
 
     /// Opens the CA. Also returns the bundle that everybody is to trust.
     fn open(&self) -> Result<(Authority, TrustBundle)> {
-        let (trusted, own) =
-            (TrustBundle::read(&self.home.tls())?, TrustBundle::read(&self.home.authority())?);
+        let trusted = TrustBundle::read(&self.home.tls())?;
+        let own = TrustBundle::read(&self.home.authority())?;
         if own.newest() != trusted.newest() {
             return refuse("the CA was replaced: run `packmaster invite` for a new token");
         }
@@ -217,7 +217,8 @@ impl Issuer {
         address: &str,
         status: &Status,
     ) -> Result<NewInvitation> {
-        let ((authority, bundle), role) = (self.open()?, invite.role());
+        let (authority, bundle) = self.open()?;
+        let role = invite.role();
         // The new host checks this node's certificate by the CA in the token.
         if !CertificateFields::read(&self.home.files().cert)?.is_from(bundle.newest()) {
             return Err(EnrolmentError::NotNow(
@@ -361,8 +362,8 @@ impl Issuer {
         lists: &str,
         status: &Status,
     ) -> Result<Reply> {
-        let (is_node, is_member) =
-            (caller.identity.role == Role::Node, member_of(status, caller).is_some());
+        let is_node = caller.identity.role == Role::Node;
+        let is_member = member_of(status, caller).is_some();
         let (authority, bundle) = self.open()?;
         if bundle.has_revoked(caller) {
             return refuse("this certificate was revoked");
@@ -385,7 +386,8 @@ impl Issuer {
     /// Renews the expired certificate of a member or of an invited proxy, which the caller has checked. The request
     /// needs no proof of who sends it, since the new certificate is useless without the owner's private key.
     pub(crate) fn renew_expired(&self, old: &CertificateFields, status: &Status) -> Result<Reply> {
-        let ((authority, bundle), ledger) = (self.open()?, EnrolmentLedger::read(&self.home)?);
+        let (authority, bundle) = self.open()?;
+        let ledger = EnrolmentLedger::read(&self.home)?;
         let is_proxy = old.identity.role == Role::Proxy;
         let is_current = if is_proxy {
             old.renews_itself
@@ -441,7 +443,8 @@ impl Issuer {
     /// Begins a change to a new CA, whose key this node has. Returns the members that cannot fetch it, and so need a
     /// new invitation. Without `force`, it refuses to leave members behind that might only be stopped.
     pub(crate) fn replace(&mut self, status: &Status, force: bool) -> Result<BTreeSet<String>> {
-        let (files, trusted) = (self.home.files(), TrustBundle::read(&self.home.tls())?);
+        let files = self.home.files();
+        let trusted = TrustBundle::read(&self.home.tls())?;
         let own = CertificateFields::read(&files.cert)?;
         let has_expired =
             |node: &NodeStatus| node.certificate.as_ref().is_some_and(|cert| cert.days_left < 0);
@@ -485,7 +488,8 @@ impl Issuer {
             open.for_each(|open| open.is_withdrawn = true);
             Ok(())
         })?;
-        (self.trusted, self.certified) = (None, None);
+        self.trusted = None;
+        self.certified = None;
         let new = create(&self.home, &status.cluster, trusted.newest().since.unsigned_abs())?;
         trusted.joined(new).write(&self.home.tls())?;
         // Nobody accepts an expired certificate, so there is no reason to keep it for the first step.

@@ -149,7 +149,8 @@ impl EnrolmentLedger {
         change: impl FnOnce(&mut EnrolmentLedger) -> Result<T>,
     ) -> Result<T> {
         static TURN: Mutex<()> = Mutex::new(());
-        let (_turn, file) = (lock(&TURN), home.tls().join(FILE));
+        let _turn = lock(&TURN);
+        let file = home.tls().join(FILE);
         let before: EnrolmentLedger = read_json(&file)?;
         let mut ledger = before.clone();
         // 0.3.0 kept the ledger beside the CA key. That copy may belong to another user, which `key_error` reports.
@@ -269,7 +270,8 @@ impl EnrolmentLedger {
     /// Binds the invitation to the key. The same key may redeem it again at any time, since an answer can be lost.
     pub fn redeem(&mut self, secret: &[u8], public_key: &[u8], now_s: u64) -> Result<Invitation> {
         const REMEDY: &str = "run `packmaster invite` for a new token";
-        let (secret, key) = (hash(secret), hash(public_key));
+        let secret = hash(secret);
+        let key = hash(public_key);
         let Some(invitation) = self.invitations.iter_mut().find(|known| known.secret == secret)
         else {
             return refuse(format!("this token is not known: {REMEDY}"));

@@ -44,7 +44,8 @@ impl EnrolmentLedger {
     /// Takes back an invitation whose token was not handed out.
     pub fn cancel(&mut self, secret: &str) {
         for own in self.invitations.iter_mut().filter(|own| own.secret == secret) {
-            (own.is_withdrawn, own.is_unsent) = (true, true);
+            own.is_withdrawn = true;
+            own.is_unsent = true;
         }
     }
 }

@@ -55,7 +55,8 @@ impl ImportedFileStamp {
 /// fail.
 fn is_held(path: &Path) -> bool {
     let Ok(file) = path.metadata() else { return false };
-    let (major, minor) = (rustix::fs::major(file.dev()), rustix::fs::minor(file.dev()));
+    let major = rustix::fs::major(file.dev());
+    let minor = rustix::fs::minor(file.dev());
     let id = format!(" {major:02x}:{minor:02x}:{} ", file.ino());
     let locks = std::fs::read_to_string("/proc/locks").unwrap_or_default();
     locks.lines().any(|lock| lock.contains(" WRITE ") && lock.contains(&id))

@@ -52,14 +52,13 @@ pub fn redeem(home: &EnrolmentDirectory, token: &Token) -> Result<()> {
             let _ = std::fs::remove_dir(home.tls());
         }
     })?;
-    let (bundle, issued) = (
-        TrustBundle::parse(&reply.authorities, &reply.lists)?,
-        CertificateFields::parse(&reply.certificate)?,
-    );
+    let bundle = TrustBundle::parse(&reply.authorities, &reply.lists)?;
+    let issued = CertificateFields::parse(&reply.certificate)?;
     if issued.public_key != public_key || issued.identity.name != token.name {
         return refuse("the cluster has answered with a certificate for somebody else");
     }
-    let (files, key) = (home.files(), PemFilePaths::of_directory(&pending).key);
+    let files = home.files();
+    let key = PemFilePaths::of_directory(&pending).key;
     bundle.write(&home.tls())?;
     replace(
         &files.key,
@@ -131,7 +130,8 @@ fn is_same_cluster(home: &EnrolmentDirectory, token: &Token) -> Result<bool> {
 fn ask(token: &Token, redeem: Redeem) -> Result<(Reply, IpAddr)> {
     let tls = entry::invited(&token.authority, &token.cluster, &token.issuer)
         .or_else(|error| refuse(error.to_string()))?;
-    let (mut began, mut has_told) = (Instant::now(), false);
+    let mut began = Instant::now();
+    let mut has_told = false;
     for address in token.addresses.iter().cycle() {
         let answer = call(address, &tls, Kind::Redeem(redeem.clone()));
         // A node with a large file takes minutes to start.

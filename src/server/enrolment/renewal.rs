@@ -21,11 +21,12 @@ const ADDRESSES_MAX: usize = 32;
 
 /// Stores the reply of a holder of the CA key. Returns whether it had a new certificate.
 pub(crate) fn take(home: &EnrolmentDirectory, reply: &Reply) -> Result<bool> {
-    let (present, files) = (TrustBundle::read(&home.tls())?, home.files());
+    let present = TrustBundle::read(&home.tls())?;
+    let files = home.files();
     let bundle = present.clone().updated(TrustBundle::parse(&reply.authorities, &reply.lists)?);
     if !reply.certificate.is_empty() {
-        let (own, new) =
-            (CertificateFields::read(&files.cert)?, CertificateFields::parse(&reply.certificate)?);
+        let own = CertificateFields::read(&files.cert)?;
+        let new = CertificateFields::parse(&reply.certificate)?;
         if (own.identity, own.public_key) != (new.identity, new.public_key) {
             return refuse("the cluster has answered with a certificate for somebody else");
         }

@@ -53,7 +53,8 @@ impl CertificateWatch {
         let keys = Arc::new(ReloadableTlsCredentials::open(files.clone())?);
         // The configuration check at startup has already warned of the expiry.
         let warned = expires_soon(&keys).then(Instant::now);
-        let (seen, unused) = (read.clone(), String::new());
+        let seen = read.clone();
+        let unused = String::new();
         Ok((keys.clone(), CertificateWatch { keys, read, seen, unused, warned }))
     }
 
@@ -129,7 +130,8 @@ impl CertificateWatch {
     }
 
     fn report(&self) -> CertificateReport {
-        let (keys, file) = (self.keys.get(), &self.keys.files().cert);
+        let keys = self.keys.get();
+        let file = &self.keys.files().cert;
         CertificateReport {
             expires_s: u64::try_from(keys.expires).unwrap_or(0),
             file: absolute(file).unwrap_or_else(|_| file.clone()).to_string_lossy().into_owned(),

@@ -62,13 +62,15 @@ pub async fn handshake(
 }
 
 async fn watch(tls: Arc<PortTls>, mut hangup: Signal, log: Logger) {
-    let (mut read, mut seen) = (tls.stamp(), tls.stamp());
+    let mut read = tls.stamp();
+    let mut seen = tls.stamp();
     // The configuration check has already warned about expiry at the start, so the next warning can wait a day.
     let mut warned = Instant::now();
     loop {
         let is_asked = timeout(POLL_EVERY, hangup.recv()).await.is_ok();
         // The files are read on a blocking thread, since a network file system may hang.
-        let (looking, reading) = (tls.clone(), tls.clone());
+        let looking = tls.clone();
+        let reading = tls.clone();
         let Ok(now) = spawn_blocking(move || looking.files().stamp()).await else { return };
         if is_asked || now == seen && now != read {
             read = now.clone();

@@ -120,8 +120,8 @@ pub fn run(args: Args) -> ExitCode {
     let program = std::env::current_exe().unwrap_or_else(|_| "packmaster".into());
     let begun =
         Config::load(&args.config, &args.overrides).map_err(NodeError::from).and_then(|config| {
-            let (passed, has_console) =
-                (activation::passed()?, EnrolmentDirectory::of_node(&config).is_some());
+            let passed = activation::passed()?;
+            let has_console = EnrolmentDirectory::of_node(&config).is_some();
             Ok((
                 passed,
                 telemetry::log::start_for(&config.log, &config.me().name, has_console)?,
@@ -330,7 +330,9 @@ fn run_core(
     let admission = Arc::new(IpAllowlistFilter::new(&config.listen.allow, log.clone()));
     let clock = Clock::start();
     let (monitor, observer) = {
-        let (limits, admission, _inside) = (limits.clone(), admission.clone(), runtime.enter());
+        let limits = limits.clone();
+        let admission = admission.clone();
+        let _inside = runtime.enter();
         let more = move |out: &mut Exposition| {
             metrics::process::limits(&limits.told(), out);
             metrics::process::denied(&admission.denied(), out);
@@ -361,11 +363,13 @@ fn run_core(
     let inlet = CoreInputChannel::new()?;
     let salvage =
         SalvageHandler::new(prepared.disk.clone(), prepared.known.disk_uuid, inlet.to_core.clone());
-    let (handler, disk) = (salvage.clone(), prepared.disk.clone());
+    let handler = salvage.clone();
+    let disk = prepared.disk.clone();
     let enrolment = EnrolmentService::of(&config, &guard, log)?;
-    let ((_background, background_end), to_core) =
-        (tokio::sync::oneshot::channel::<()>(), inlet.to_core.clone());
-    let (directory, archive_log) = (config.data.clone(), log.clone());
+    let (_background, background_end) = tokio::sync::oneshot::channel::<()>();
+    let to_core = inlet.to_core.clone();
+    let directory = config.data.clone();
+    let archive_log = log.clone();
     let parts = NodeResources {
         config: Arc::new(config),
         limits: limits.clone(),
@@ -407,7 +411,8 @@ fn run_core(
             runtime.handle(),
         );
     }
-    let (asked, to_core) = (asked_to_stop.clone(), inlet.to_core.clone());
+    let asked = asked_to_stop.clone();
+    let to_core = inlet.to_core.clone();
     let pass_on = async move {
         asked.seen().await;
         to_core.put(Input::Stop);

@@ -40,9 +40,10 @@ pub fn when_there_is_space<T, E: MaybeDiskFullError>(
     // Read-only, since the directory is not locked yet and may not exist.
     let disk = PosixDisk::read_only(&config.data);
     let free = || disk.free_bytes().unwrap_or(u64::MAX);
-    let (mut needed, mut why) =
-        (disk_space::needed(&disk), "the previous process stopped for this reason".to_owned());
-    let (mut retry, mut tried) = (RETRY, None::<Instant>);
+    let mut needed = disk_space::needed(&disk);
+    let mut why = "the previous process stopped for this reason".to_owned();
+    let mut retry = RETRY;
+    let mut tried = None::<Instant>;
     let mut is_waiting = false;
     loop {
         if free() >= needed && tried.is_none_or(|at| at.elapsed() >= retry.pause) {
@@ -64,7 +65,8 @@ pub fn when_there_is_space<T, E: MaybeDiskFullError>(
             tried = Some(Instant::now());
         }
         if !is_waiting {
-            let (free, place) = (free(), config.data.display());
+            let free = free();
+            let place = config.data.display();
             let word = format!(
                 "the disk is full: {needed} bytes are needed in {place}, but {free} are free. This node waits and \
                  starts as soon as there is enough space"

@@ -89,7 +89,8 @@ fn init(config: &Config) -> Result<()> {
             printable(&member.peer)
         );
     }
-    let (log, disk) = (Logger::root(Discard, o!()), identity::new_uuid()?);
+    let log = Logger::root(Discard, o!());
+    let disk = identity::new_uuid()?;
     begin(
         config,
         &Default::default(),

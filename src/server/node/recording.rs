@@ -109,8 +109,11 @@ impl RecordedCore {
         if !self.is_on {
             return;
         }
-        let (parts, data, log) = (self.recording(reason), self.data.clone(), self.log.clone());
-        let (name, (running, ended)) = (format!("{reason}.rec"), std::sync::mpsc::channel::<()>());
+        let parts = self.recording(reason);
+        let data = self.data.clone();
+        let log = self.log.clone();
+        let name = format!("{reason}.rec");
+        let (running, ended) = std::sync::mpsc::channel::<()>();
         // Without a thread there is no recording, and nothing else is lost.
         let _ = std::thread::Builder::new().name("recording".into()).spawn(move || {
             match write(&data, &name, &parts) {

@@ -116,7 +116,8 @@ pub fn serve<M: Machine>(
     runtime: &Runtime,
 ) -> Result<NodeExitOutcome, ServeError> {
     let CoreInputChannel { to_core, mut reactor } = inlet;
-    let (clock, log) = (parts.clock, parts.log.clone());
+    let clock = parts.clock;
+    let log = parts.log.clone();
     let mut observer = std::mem::take(&mut parts.observer);
     let busy_poll_us = parts.config.timing.busy_poll_us.unwrap_or(BUSY_POLL_US);
     reactor.set_busy_poll(Duration::from_micros(busy_poll_us));

@@ -57,9 +57,10 @@ impl StartupServer {
         }
         startup::preparing();
         milestones::watch_passes(Some(startup::passing));
-        let (runtime, quiet) = (super::server::runtime()?, Logger::root(slog::Discard, slog::o!()));
-        let (listen, admission) =
-            (&config.listen, Arc::new(IpAllowlistFilter::new(&config.listen.allow, log.clone())));
+        let runtime = super::server::runtime()?;
+        let quiet = Logger::root(slog::Discard, slog::o!());
+        let listen = &config.listen;
+        let admission = Arc::new(IpAllowlistFilter::new(&config.listen.allow, log.clone()));
         if let Ok(port) = runtime.block_on(HttpPort::bind(
             &listen.http,
             &config.http,
@@ -103,7 +104,8 @@ impl StartupServer {
 
     fn listen_on_host(&self) {
         let Some(runtime) = &self.runtime else { return };
-        let (_inside, cluster) = (runtime.enter(), self.config.cluster.clone());
+        let _inside = runtime.enter();
+        let cluster = self.config.cluster.clone();
         let Ok(Some(socket)) =
             host_socket::bind(&self.config, &Logger::root(slog::Discard, slog::o!()))
         else {
@@ -157,8 +159,9 @@ async fn accept(
     loop {
         match port.accept().await {
             Ok((stream, from)) if admission.admits(PortKind::Peer, from.ip()) => {
-                let (place, guard, cluster) =
-                    (places.take().await.0, guard.clone(), cluster.clone());
+                let place = places.take().await.0;
+                let guard = guard.clone();
+                let cluster = cluster.clone();
                 tokio::spawn(async move {
                     tokio::select! {
                         _ = timeout(HELLO_WITHIN, greet(stream, &guard, &cluster)) => {}

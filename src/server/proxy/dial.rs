@@ -66,7 +66,8 @@ impl Dialer {
     }
 
     pub async fn keep_link(self: Arc<Self>, address: String, links: ProxyLinks) {
-        let (route, mut retry) = (PeerConnector::new(&address), RETRY);
+        let route = PeerConnector::new(&address);
+        let mut retry = RETRY;
         loop {
             let began = Instant::now();
             let why = match self.connect(&route).await {
@@ -103,10 +104,12 @@ impl Dialer {
         may_be_down: bool,
     ) -> Result<(), String> {
         let mut attempts = JoinSet::from_iter(addresses.iter().map(|address| {
-            let (dialer, address) = (self.clone(), address.clone());
+            let dialer = self.clone();
+            let address = address.clone();
             async move { (dialer.connect(&PeerConnector::new(&address)).await, address) }
         }));
-        let (mut reasons, mut is_down) = (Vec::new(), true);
+        let mut reasons = Vec::new();
+        let mut is_down = true;
         while let Some(Ok((outcome, address))) = attempts.join_next().await {
             is_down &= matches!(outcome, Err(LinkDownReason::Unreachable(_)));
             reasons.push(match outcome {
@@ -194,7 +197,8 @@ impl Dialer {
         &self,
         frames: &mut FrameReader<MaybeTlsStream>,
     ) -> Result<Option<Hello>, FrameError> {
-        let (cluster, lane) = (self.cluster.clone(), Lane::Requests.into());
+        let cluster = self.cluster.clone();
+        let lane = Lane::Requests.into();
         frame::send(frames.stream(), &Hello { cluster, lane, proxy: true, ..versions::hello() })
             .await?;
         frames.next(ADMIN_BYTES_MAX).await?.map(|frame| frame::decode("hello", frame)).transpose()

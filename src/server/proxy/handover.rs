@@ -135,8 +135,9 @@ pub fn inherit() -> io::Result<Option<InheritedProxyState>> {
     }
     let mut sockets = receive(io::stdout().as_fd())?.into_iter();
     let mut next = || sockets.next().ok_or_else(|| io::Error::other("a socket is missing"));
-    let (mut file, mut line, mut sessions) =
-        (BufReader::new(File::from(next()?)), String::new(), Vec::new());
+    let mut file = BufReader::new(File::from(next()?));
+    let mut line = String::new();
+    let mut sessions = Vec::new();
     file.read_line(&mut line)?;
     file.read_to_end(&mut sessions)?;
     let Manifest { accepted, listeners, clients, gone } = serde_json::from_str(&line)?;
@@ -177,7 +178,8 @@ impl HandoverSender {
         let terms =
             config.listeners.iter().all(|listener| listener.tls.is_none()).then(|| terms(config));
         let (failed, failures) = mpsc::unbounded_channel();
-        let (takes_waits, failures) = (AtomicBool::new(false), Mutex::new(failures));
+        let takes_waits = AtomicBool::new(false);
+        let failures = Mutex::new(failures);
         Arc::new(HandoverSender { port, listeners, terms, takes_waits, failed, failures })
     }
 
@@ -258,7 +260,8 @@ impl HandoverSender {
             proxy.check_at_rest().map_err(io::Error::other)?;
         }
         let (sessions, conns) = proxy.save().map_err(io::Error::other)?;
-        let (port, began) = (&self.port, Instant::now());
+        let port = &self.port;
+        let began = Instant::now();
         while !port.clients.unflushed().is_empty() {
             if began.elapsed() > Duration::from_millis(HANDOVER_PATIENCE_MS) {
                 return Err(io::Error::other(HandoverError::Busy));
@@ -267,7 +270,9 @@ impl HandoverSender {
         }
         let listeners: Option<Vec<_>> = self.listeners.iter().map(Weak::upgrade).collect();
         let listeners = listeners.ok_or_else(|| io::Error::other(HandoverError::NotServing))?;
-        let (mut streams, mut clients, mut gone) = (Vec::new(), Vec::new(), Vec::new());
+        let mut streams = Vec::new();
+        let mut clients = Vec::new();
+        let mut gone = Vec::new();
         for conn in conns {
             match port.clients.socket(conn) {
                 Some((stream, listener)) => {
@@ -281,10 +286,8 @@ impl HandoverSender {
                 None => gone.push(conn),
             }
         }
-        let (accepted, names) = (
-            port.accepted.load(Ordering::Relaxed),
-            listeners.iter().map(|bound| bound.name.clone()),
-        );
+        let accepted = port.accepted.load(Ordering::Relaxed);
+        let names = listeners.iter().map(|bound| bound.name.clone());
         let manifest = serde_json::to_string(&Manifest {
             accepted,
             listeners: names.collect(),
@@ -309,8 +312,8 @@ fn exec(packed: OwnedFd) -> io::Result<Infallible> {
         .map(|(name, value)| [name, value].join(OsStr::new("=")));
     let text =
         |string: OsString| CString::new(string.into_vec()).expect("it has come from a C string");
-    let (args, variables) =
-        (Vec::from_iter(std::env::args_os().map(text)), Vec::from_iter(variables.map(text)));
+    let args = Vec::from_iter(std::env::args_os().map(text));
+    let variables = Vec::from_iter(variables.map(text));
     let before = io::stdout().as_fd().try_clone_to_owned()?;
     dup2_stdout(packed)?;
     let failed = execvpe(&args[0], &args, &variables);
@@ -332,8 +335,8 @@ fn send(all: &[BorrowedFd<'_>]) -> io::Result<OwnedFd> {
 }
 
 fn receive(from: BorrowedFd<'_>) -> io::Result<Vec<OwnedFd>> {
-    let (mut all, mut space) =
-        (Vec::new(), [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(SOCKETS_AT_ONCE))]);
+    let mut all = Vec::new();
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(SOCKETS_AT_ONCE))];
     loop {
         let mut control = RecvAncillaryBuffer::new(&mut space);
         if recvmsg(from, &mut [IoSliceMut::new(&mut [0])], &mut control, RecvFlags::CMSG_CLOEXEC)?

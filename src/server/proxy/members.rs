@@ -119,7 +119,8 @@ impl MembersFile {
     /// Writes the file after each change. A failure only means that the next process does not remember the members.
     pub async fn keep(self, mut news: watch::Receiver<LearnedMembers>, log: Logger) {
         while news.changed().await.is_ok() {
-            let (file, learned) = (self.clone(), news.borrow_and_update().clone());
+            let file = self.clone();
+            let learned = news.borrow_and_update().clone();
             if let Ok(Err(error)) = spawn_blocking(move || file.write(learned)).await {
                 warn!(log, "cannot remember the members for the next start: add them to `nodes`, or set members_file \
                     to a path that this user can write"; "file" => %self.path.display(), "why" => %error);

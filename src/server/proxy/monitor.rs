@@ -95,7 +95,8 @@ impl ProxyStatusServer {
     /// for a reload. Other users get nothing.
     pub fn listen(self: &Arc<Self>, id: BootId, handover: Arc<HandoverSender>) -> io::Result<()> {
         let name = SocketAddr::from_abstract_name(format!("{SOCKET_PREFIX}{:016x}", id.0))?;
-        let (listener, monitor) = (bind::unix(UnixListener::bind_addr(&name)?)?, self.clone());
+        let listener = bind::unix(UnixListener::bind_addr(&name)?)?;
+        let monitor = self.clone();
         let allowed = [0, rustix::process::geteuid().as_raw()];
         tokio::spawn(async move {
             loop {
@@ -172,8 +173,8 @@ async fn status(
 async fn metrics(
     State(monitor): State<Arc<ProxyStatusServer>>,
 ) -> Result<impl IntoResponse, StatusCode> {
-    let (ProxyStatusReport { status, certificate_days_left, syncs, .. }, mut out) =
-        (monitor.report().await?, Exposition::default());
+    let ProxyStatusReport { status, certificate_days_left, syncs, .. } = monitor.report().await?;
+    let mut out = Exposition::default();
     let usable = status.nodes.iter().filter(|node| node.is_ready()).count();
     crate::metrics! { out;
         "proxy_ready", "1 if the proxy can serve clients." => status.ready;

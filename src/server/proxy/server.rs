@@ -126,7 +126,8 @@ impl Machine for ProxyDriver {
 
 pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyError> {
     let signals = ReloadSafeSignals::block();
-    let (passed, inherited) = (activation::passed()?, handover::inherit()?);
+    let passed = activation::passed()?;
+    let inherited = handover::inherit()?;
     let home = config.tls.as_ref().and_then(EnrolmentDirectory::of);
     let invited_as = home.as_ref().and_then(|home| home.identity().ok()).map(|own| own.name);
     let name = config.name.clone().or(invited_as).unwrap_or_else(HostSystemFiles::name);
@@ -137,10 +138,12 @@ pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyEr
     }
     let log = &logging.log;
     end_on_panic(log.clone());
-    let (runtime, CoreInputChannel { to_core, mut reactor }) =
-        (server::runtime()?, CoreInputChannel::new()?);
-    let ((drain, draining), (stop, stopped)) = (ShutdownSender::pair(), ShutdownSender::pair());
-    let (drain, hung_up) = (Arc::new(drain), Arc::new(Notify::new()));
+    let runtime = server::runtime()?;
+    let CoreInputChannel { to_core, mut reactor } = CoreInputChannel::new()?;
+    let (drain, draining) = ShutdownSender::pair();
+    let (stop, stopped) = ShutdownSender::pair();
+    let drain = Arc::new(drain);
+    let hung_up = Arc::new(Notify::new());
     server::mind_signals(&runtime, logging.reopen.clone(), hung_up.clone(), log.clone())?;
     server::stop_on_signals(&runtime, drain.clone(), log.clone())?;
     if exit_with_stdin {
@@ -152,7 +155,8 @@ pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyEr
     }
     let has_console = home.is_some();
     if let (Some(home), TransportSecurity::Tls { keys, .. }) = (home, &guard) {
-        let (keys, log) = (keys.clone(), log.clone());
+        let keys = keys.clone();
+        let log = log.clone();
         let keeping = std::thread::Builder::new()
             .name("certificate".into())
             .spawn(move || renewal::keep(&home, &keys, &log));
@@ -189,7 +193,8 @@ pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyEr
         log: log.clone(),
     };
     let mut outlets = runtime.block_on(wiring.open(passed, inherited.unwrap_or_default()))?;
-    let (clock, mut observer) = (Clock::start(), Observer::of_proxy(unreported));
+    let clock = Clock::start();
+    let mut observer = Observer::of_proxy(unreported);
     let mut watchdog = Watchdog::start("running; `packmaster proxy status` shows its nodes")
         .map_err(|source| ServeError::Start { what: "a thread", source })?;
     while let Some(RunLoopExit::Handover) = signals.receive_during(|| {
@@ -226,7 +231,8 @@ fn try_out(
     for files in config.http.iter().flat_map(|http| &http.1.tls) {
         PortTls::open(files, AcceptedCallerKind::Administrators, &cluster)?;
     }
-    let (runtime, dialer) = (server::runtime()?, Dialer::new(guard, cluster, log.clone()));
+    let runtime = server::runtime()?;
+    let dialer = Dialer::new(guard, cluster, log.clone());
     let mut nodes = config.nodes.clone();
     nodes.extend(trial.learned.iter().filter(|address| !config.nodes.contains(address)).cloned());
     let reached = runtime.block_on(dialer.reach_any(&nodes, &trial.origin, trial.may_be_down));

@@ -161,7 +161,8 @@ fn text(report: &ProxyStatusReport) -> String {
     lines.extend(status.nodes.iter().map(node));
     lines.push(cache(&status.cache));
     lines.extend(syncs.max_staleness_us.map(|us| {
-        let (limit, local) = (humantime::format_duration(Duration::from_micros(us)), syncs.local);
+        let limit = humantime::format_duration(Duration::from_micros(us));
+        let local = syncs.local;
         format!("reads   may be up to {limit} old (max_staleness); {local} syncs answered locally")
     }));
     lines.extend(syncs.snapshot_reads_ms.map(|ms| {

@@ -95,8 +95,10 @@ pub fn start(to_core: &InputSender, syncs: &Arc<DiskSyncActivity>) -> io::Result
     let queued = Arc::new(Mutex::new(queued));
     let busy = Arc::new(AtomicUsize::new(0));
     for number in 1..=READERS {
-        let (queued, to_core, busy, syncs) =
-            (queued.clone(), to_core.clone(), busy.clone(), syncs.clone());
+        let queued = queued.clone();
+        let to_core = to_core.clone();
+        let busy = busy.clone();
+        let syncs = syncs.clone();
         let next = move || queued.lock().expect("nobody panics while it holds this").recv().ok();
         Builder::new().name(format!("reader-{number}")).spawn(move || {
             // If lowering the priority is not allowed, the first job logs that.

@@ -96,7 +96,8 @@ pub fn run<M: Machine, E>(
     outlet: &mut impl ActionSink<E>,
 ) -> Option<E> {
     packmaster_core::milestones::listen();
-    let (mut inputs, mut out) = (Vec::new(), Vec::new());
+    let mut inputs = Vec::new();
+    let mut out = Vec::new();
     loop {
         let deadline = machine.deadline();
         let wake = deadline.min(watchdog.deadline());
@@ -154,7 +155,8 @@ fn log_if_long(machine: &impl Machine, kind: &str, took: Duration, log: &Logger)
     if took <= STEP_MAX {
         return;
     }
-    let (took_ms, work) = (took.as_millis() as u64, machine.work());
+    let took_ms = took.as_millis() as u64;
+    let work = machine.work();
     if took > SLOW_STEP {
         warn!(log, "one input kept the node's main loop busy for a long time";
             "input" => kind, "took_ms" => took_ms, "work" => ?work);

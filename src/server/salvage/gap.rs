@@ -70,7 +70,8 @@ impl UnverifiedRegion {
             UnverifiedRegion { range: start..prover.source.len(), ..UnverifiedRegion::default() };
         // Everything before `at` is accounted for. `search` is ahead of `at` inside a record whose length is suspect.
         let mut at = start.max(BASE_START);
-        let (mut search, mut after_chain) = (at, None);
+        let mut search = at;
+        let mut after_chain = None;
         while let Some((place, found)) = gap.find(prover, search)? {
             let tx = place - 8;
             let may_begin = tx >= at && tx > start && matches!(found, RecordOrMapHead::Record(_));
@@ -78,7 +79,8 @@ impl UnverifiedRegion {
                 && (after_chain == Some(tx) || prover.announced_chained(tx)?.is_some())
                 && let Some(next) = prover.transaction(tx, None)?.filter(follows)
             {
-                (gap.range.end, gap.next) = (tx, Some(next));
+                gap.range.end = tx;
+                gap.next = Some(next);
                 break;
             }
             gap.pass(prover, at..place)?;
@@ -91,14 +93,16 @@ impl UnverifiedRegion {
                 RecordOrMapHead::Record(head) => {
                     let record = UnchainedRecord::read(prover, place, head, place - at == 8)?;
                     if !record.is_head_proved && !record.is_readable {
-                        (at, search) = (place, place + HEAD_BYTES);
+                        at = place;
+                        search = place + HEAD_BYTES;
                         continue;
                     }
                     gap.items.push(RecordOrJunk::Record(record));
                     place + head.len
                 }
             };
-            (at, search) = (end, end);
+            at = end;
+            search = end;
         }
         gap.pass(prover, at..gap.range.end)?;
         Ok(gap)
@@ -172,7 +176,8 @@ impl UnverifiedRegion {
             && let Some(RecordOrJunk::Junk { range: earlier, guesses: theirs }) =
                 self.items.drain(nth..).next()
         {
-            (range.start, guesses) = (earlier.start, theirs);
+            range.start = earlier.start;
+            guesses = theirs;
         }
         self.items.push(RecordOrJunk::Junk { range, guesses });
         Ok(())

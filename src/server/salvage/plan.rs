@@ -76,7 +76,8 @@ impl SalvagedFileContent {
 
     /// The oids of all objects that the root reaches, including missing objects.
     fn reach(&self) -> Result<RoaringTreemap, DiskError> {
-        let (mut reached, mut waiting) = (RoaringTreemap::from_iter([0]), vec![Oid::ROOT]);
+        let mut reached = RoaringTreemap::from_iter([0]);
+        let mut waiting = vec![Oid::ROOT];
         while let Some(oid) = waiting.pop() {
             if let Some(offset) = self.kept.get(oid) {
                 let record = self.record(offset)?;
@@ -118,7 +119,8 @@ impl SalvagedFileContent {
             }
         }
         self.affected = affected | emptied.keys().map(|oid| oid.0).collect::<RoaringTreemap>();
-        (self.doubted, self.emptied) = (doubted, emptied);
+        self.doubted = doubted;
+        self.emptied = emptied;
         Ok(())
     }
 

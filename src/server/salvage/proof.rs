@@ -172,7 +172,8 @@ impl<'a> TransactionVerifier<'a> {
             return Ok(None);
         }
         let start = [&PREFIX[..], &(map_start - BASE_START).to_be_bytes()].concat();
-        let (mut map, mut stitch) = (shape.head().to_vec(), SlotValueGenerator::new(shape));
+        let mut map = shape.head().to_vec();
+        let mut stitch = SlotValueGenerator::new(shape);
         (0..shape.slots).for_each(|slot| stitch.push(slot, base.get(Oid(slot)), &mut map));
         let mut hash = Sha1::new_with_prefix(&start);
         self.hash(BASE_START..map_start, &mut hash)?;
@@ -190,7 +191,8 @@ impl<'a> TransactionVerifier<'a> {
     /// The records that follow each other from the beginning of the base, and their end.
     pub fn base_records(&mut self) -> Result<(u64, OidMap), DiskError> {
         let announced = number(self.bytes(8, 8)?, 0).and_then(|len| len.checked_add(BASE_START));
-        let (mut at, mut base) = (BASE_START, OidMap::new());
+        let mut at = BASE_START;
+        let mut base = OidMap::new();
         // The offset map has a slot for each oid.
         let oid_limit = self.source.len();
         while let Some(head) = self.head(at)?.filter(|head| head.oid.0 < oid_limit) {

@@ -151,7 +151,8 @@ impl DamagedFileReader {
     pub(super) fn read(&self, range: Range<u64>) -> Result<Vec<u8>, DiskError> {
         let Range { start, end } = range;
         if end > self.len {
-            let (name, wanted) = (self.name.clone(), end - start);
+            let name = self.name.clone();
+            let wanted = end - start;
             return Err(DiskError::Short { name, offset: start, wanted });
         }
         let first = start - start % CHECK_BLOCK;
@@ -159,7 +160,8 @@ impl DamagedFileReader {
         bytes.truncate((end - first) as usize);
         bytes.drain(..(start - first) as usize);
         for (offset, patch) in lock(&self.patches).iter() {
-            let (from, to) = (start.max(*offset), end.min(offset + patch.len() as u64));
+            let from = start.max(*offset);
+            let to = end.min(offset + patch.len() as u64);
             if from < to {
                 bytes[(from - start) as usize..(to - start) as usize]
                     .copy_from_slice(&patch[(from - offset) as usize..(to - offset) as usize]);

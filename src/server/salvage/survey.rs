@@ -89,9 +89,11 @@ impl DamageScanFindings {
             survey.damage.push(Damage { from: 0, to: source.len(), is_restored: true });
         }
         if source.synced.is_some_and(|synced| synced > source.len()) {
-            let (from, to) = (source.len(), source.synced.unwrap_or_default());
+            let from = source.len();
+            let to = source.synced.unwrap_or_default();
             survey.damage.push(Damage { from, to, is_restored: false });
-            (survey.hidden_to, survey.has_doubts) = (to, true);
+            survey.hidden_to = to;
+            survey.has_doubts = true;
         }
         Ok(survey)
     }
@@ -171,7 +173,8 @@ impl DamageScanFindings {
             seq: meta.seq,
             time_us: meta.time_us,
         });
-        (self.chain, self.end) = (chain, (meta.epoch, meta.seq));
+        self.chain = chain;
+        self.end = (meta.epoch, meta.seq);
     }
 
     fn add_records(&mut self, tx: u64, records: &[TxRecordLocation]) {
@@ -192,7 +195,8 @@ impl DamageScanFindings {
         prover: &mut TransactionVerifier<'_>,
         torn: Option<u64>,
     ) -> Result<(), DiskError> {
-        let (source, start) = (prover.source, gap.range.start);
+        let source = prover.source;
+        let start = gap.range.start;
         let is_unchained_end = gap.next.is_none() && gap.chain_records == 0;
         let is_short = prover.announced(start)?.is_none();
         if is_unchained_end && is_short && start > 0 && source.synced.is_some_and(|to| to <= start)
@@ -246,7 +250,8 @@ impl DamageScanFindings {
             believed_to == 0 && (is_unchained_end || ends_in_record(gap))
         };
         if gap.next.is_none() && is_cut_short {
-            (self.hidden_to, has_doubts) = (gap.range.end, true);
+            self.hidden_to = gap.range.end;
+            has_doubts = true;
         }
         self.has_doubts |= has_doubts;
         if has_doubts || believed_to == 0 {

@@ -127,7 +127,8 @@ impl SequentialFileWriter {
 
     /// The hash of all bytes that were written to the file.
     fn hash(&self) -> Result<Chain, DiskError> {
-        let (mut reader, mut hash) = (Reader::new(self.file.clone(), self.at), Sha1::new());
+        let mut reader = Reader::new(self.file.clone(), self.at);
+        let mut hash = Sha1::new();
         for at in (0..self.at).step_by(PIECE) {
             hash.update(reader.bytes(at, (self.at - at).min(PIECE as u64) as usize)?);
         }

@@ -79,7 +79,8 @@ impl Authority {
     }
 
     pub fn open(directory: &Path) -> Result<Authority, SecurityError> {
-        let (cert, key) = (directory.join("ca.pem"), directory.join("ca.key"));
+        let cert = directory.join("ca.pem");
+        let key = directory.join("ca.key");
         let read = |path: &Path| {
             fs::read_to_string(path).map_err(|error| SecurityError::Read {
                 path: path.to_owned(),
@@ -92,7 +93,8 @@ impl Authority {
             })
         };
         forbid_core_dumps();
-        let (certificate, secret) = (read(&cert)?, read(&key)?);
+        let certificate = read(&cert)?;
+        let secret = read(&key)?;
         refuse_exposed(&key)?;
         let secret = KeyPair::from_pem(&secret).map_err(|_| no_key(&key))?;
         let cluster = cluster_of_authority(&certificates(&cert)?[0])?;
@@ -140,7 +142,8 @@ impl Authority {
         hosts: &[String],
         mut params: CertificateParams,
     ) -> Result<String, SecurityError> {
-        let (role, name) = (identity.role, &identity.name);
+        let role = identity.role;
+        let name = &identity.name;
         check_name("a cluster", &self.cluster)?;
         check_name(
             if role == Role::Node { "a member" } else { "an administrator or client" },
@@ -160,7 +163,8 @@ impl Authority {
         let certificate = params.signed_by(key, &self.issuer)?;
 
         // The certificate is recorded first, so that every certificate that exists can be revoked.
-        let (issued, pem) = (self.directory.join(ISSUED), certificate.pem());
+        let issued = self.directory.join(ISSUED);
+        let pem = certificate.pem();
         write(OpenOptions::new().append(true).create(true).mode(0o644), &issued, &pem)?;
         let files = certificate_of(&self.directory, role, name);
         let directory = self.directory.join(directory_name(role, name));

@@ -137,7 +137,8 @@ fn option(dir: &Path) -> String {
 
 fn init(dir: &Path, cluster: &str) -> Result<String, SecurityError> {
     Authority::create(dir, cluster)?;
-    let (name, option) = (dir.display(), option(dir));
+    let name = dir.display();
+    let option = option(dir);
     Ok(format!(
         "{name} has the certificate authority (CA) of cluster {cluster}. Anyone who reads {name}/ca.key can access the \
          cluster: keep it on a safe machine.\nNext, for each member and administrator:\n  packmaster cert{option} node \
@@ -162,7 +163,8 @@ fn told(
     days: u32,
     is_first: bool,
 ) -> String {
-    let (shown, name) = (quoted(&directory.to_string_lossy()), &identity.name);
+    let shown = quoted(&directory.to_string_lossy());
+    let name = &identity.name;
     let next = match identity.role {
         Role::Node if is_first => {
             format!(
@@ -187,7 +189,8 @@ fn told(
 }
 
 fn renew(dir: &Path, of: &str, days: Option<u32>) -> Result<String, SecurityError> {
-    let (authority, owner) = (Authority::open(dir)?, CertificateSubject::find(dir, of)?);
+    let authority = Authority::open(dir)?;
+    let owner = CertificateSubject::find(dir, of)?;
     let identity = &owner.identity;
     if identity.cluster != authority.cluster() {
         return Err(SecurityError::Name(format!(
@@ -207,7 +210,8 @@ fn renew(dir: &Path, of: &str, days: Option<u32>) -> Result<String, SecurityErro
 /// Revokes in a CA directory that a node manages. The nodes fetch the list by themselves, and the certificate may
 /// have been issued by another node.
 fn revoke_in_node(dir: &Path, of: &str) -> Result<String, SecurityError> {
-    let (authority, serials) = (Authority::open(dir)?, serials_of(dir, of));
+    let authority = Authority::open(dir)?;
+    let serials = serials_of(dir, of);
     match CertificateSubject::find(dir, of).and_then(|owner| authority.revoke(&owner)) {
         Err(error) if serials.is_empty() => return Err(error),
         _ => authority.revoke_serials(&serials)?,
@@ -225,7 +229,9 @@ fn revoke(dir: &Path, of: &str) -> Result<String, SecurityError> {
     }
     let owner = CertificateSubject::find(dir, of)?;
     let count = Authority::open(dir)?.revoke(&owner)?;
-    let (identity, option, list) = (&owner.identity, option(dir), dir.join(LISTS));
+    let identity = &owner.identity;
+    let option = option(dir);
+    let list = dir.join(LISTS);
     let all = match count {
         0 => "All of them were revoked before.".to_owned(),
         1 => "1 certificate is revoked.".to_owned(),

@@ -46,7 +46,8 @@ pub fn certified(keys: &LoadedTlsCredentials) -> Arc<ClientConfig> {
 
 /// The client configuration for a caller whose certificate the nodes refuse. It shows none, but still checks theirs.
 pub(crate) fn anonymous(keys: &LoadedTlsCredentials) -> Result<Arc<ClientConfig>, Error> {
-    let (cluster, trust) = (keys.identity.cluster.clone(), keys.trust.clone());
+    let cluster = keys.identity.cluster.clone();
+    let trust = keys.trust.clone();
     without_certificate(Arc::new(ClusterNodeVerifier { cluster, trust, ignores_clock: false }))
 }
 

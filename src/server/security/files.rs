@@ -109,7 +109,8 @@ impl PemFilePaths {
                 return Err(SecurityError::invalid(&self.lists(), words::of_own(&error)));
             }
             Err(error) => {
-                let (why, ca) = (words::of_own(&error), self.ca.display());
+                let why = words::of_own(&error);
+                let ca = self.ca.display();
                 let replacement = replacement(&identity, renews_itself);
                 let remedy = match error {
                     Error::InvalidCertificate(CertificateError::ExpiredContext { .. }) => {
@@ -211,7 +212,8 @@ pub fn trust(
     ca: &Path,
     chain: &[CertificateDer<'static>],
 ) -> Result<(TrustStore, Vec<String>), SecurityError> {
-    let (mut roots, authorities) = (RootCertStore::empty(), certificates(ca)?);
+    let mut roots = RootCertStore::empty();
+    let authorities = certificates(ca)?;
     for authority in &authorities {
         roots
             .add(authority.clone())

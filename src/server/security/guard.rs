@@ -103,8 +103,8 @@ impl TransportSecurity {
                     .client_hello()
                     .alpn()
                     .is_some_and(|mut names| names.any(|name| name == entry::PROTOCOL));
-                let (is_entry, keys) =
-                    (asks_for_entry && keys.has_entry.load(Ordering::Relaxed), keys.get());
+                let is_entry = asks_for_entry && keys.has_entry.load(Ordering::Relaxed);
+                let keys = keys.get();
                 let config = if is_entry { &keys.entry } else { &keys.server };
                 let accepted = begun
                     .into_stream(config.clone().expect("a node's keys are for both sides"))

@@ -81,7 +81,9 @@ impl Identity {
 
     pub(super) fn of_uri(uri: &str) -> Option<Identity> {
         let mut parts = uri.strip_prefix(SCHEME)?.split('/');
-        let (cluster, role, name) = (parts.next()?, parts.next()?, parts.next()?);
+        let cluster = parts.next()?;
+        let role = parts.next()?;
+        let name = parts.next()?;
         let role = Role::of(role)?;
         let whole = parts.next().is_none() && is_name(cluster) && is_name(name);
         whole.then(|| Identity { cluster: cluster.to_owned(), role, name: name.to_owned() })

@@ -142,8 +142,8 @@ impl TrustBundle {
         let mut bundle = TrustBundle { roots: Vec::new(), lists: Vec::new() };
         for der in authorities {
             let parsed = parse(&der)?;
-            let (since, subject) =
-                (parsed.validity().not_before.timestamp(), parsed.subject().as_raw().to_vec());
+            let since = parsed.validity().not_before.timestamp();
+            let subject = parsed.subject().as_raw().to_vec();
             bundle.roots.push(CaCertificate {
                 since,
                 fingerprint: sha256(&der),

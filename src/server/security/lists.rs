@@ -38,13 +38,15 @@ pub fn newest(
     path: &Path,
     authorities: &[CertificateDer<'_>],
 ) -> Result<SelectedRevocationLists, SecurityError> {
-    let (mut by_scope, mut unused, file) =
-        (BTreeMap::<_, Vec<_>>::new(), Vec::new(), path.display());
+    let mut by_scope = BTreeMap::<_, Vec<_>>::new();
+    let mut unused = Vec::new();
+    let file = path.display();
     for list in all(path)? {
         let (_, parsed) = x509_parser::parse_x509_crl(&list).map_err(|why| {
             SecurityError::invalid(path, format!("a revocation list cannot be read: {why}"))
         })?;
-        let (issuer, made) = (parsed.issuer(), parsed.last_update());
+        let issuer = parsed.issuer();
+        let made = parsed.last_update();
         let name = format!("the revocation list of {issuer} from {made} in {file}");
         if !authorities
             .iter()

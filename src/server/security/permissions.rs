@@ -93,7 +93,8 @@ impl Principal {
         if *has >= role {
             return None;
         }
-        let (has, role) = (has.name(), role.name());
+        let has = has.name();
+        let role = role.name();
         let remedy = match self {
             Principal::Certificate(..) if invites => {
                 format!(

@@ -170,7 +170,8 @@ impl PortTls {
         let mut checked_by = None;
         loop {
             sleep(CHECK_EVERY).await;
-            let (loaded, now) = (self.loaded(), UnixTime::now());
+            let loaded = self.loaded();
+            let now = UnixTime::now();
             // There may be thousands of connections, so signatures are verified only if the result may have changed.
             let is_same = checked_by.is_some_and(|by| Arc::ptr_eq(&by, &loaded));
             if (!is_same || ends < now.as_secs())

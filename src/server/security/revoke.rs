@@ -174,7 +174,8 @@ impl Authority {
         let ours = parse(&ours[0])?;
         let mut serials = BTreeSet::new();
         for certificate in &all {
-            let (parsed, identity) = (parse(certificate)?, Identity::of(certificate)?);
+            let parsed = parse(certificate)?;
+            let identity = Identity::of(certificate)?;
             let is_owners = identity.name == owner.identity.name
                 && identity.role.kind() == owner.identity.role.kind();
             if is_owners && parsed.issuer().as_raw() == ours.subject().as_raw() {

@@ -62,7 +62,8 @@ impl TrustStore {
         roots: RootCertStore,
         lists: Vec<CertificateRevocationListDer<'static>>,
     ) -> Result<TrustStore, Error> {
-        let (roots, has_lists) = (Arc::new(roots), !lists.is_empty());
+        let roots = Arc::new(roots);
+        let has_lists = !lists.is_empty();
         let builder = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider())
             .with_crls(lists)
             .allow_unknown_revocation_status();
@@ -85,7 +86,8 @@ impl TrustStore {
     /// Checks a certificate chain as that of a node that accepts connections.
     fn check_node(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<(), Error> {
         let (own, intermediates) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
-        let (parsed, algorithms) = (ParsedCertificate::try_from(own)?, self.algorithms.all);
+        let parsed = ParsedCertificate::try_from(own)?;
+        let algorithms = self.algorithms.all;
         verify_server_cert_signed_by_trust_anchor(
             &parsed,
             &self.roots,

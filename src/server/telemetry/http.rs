@@ -180,7 +180,8 @@ async fn front_page(
     let settings = read(&ask, Verb::ConfigShow(admin::ConfigShow {}));
     match tokio::try_join!(status(&ask), history, settings) {
         Ok((status, history, settings)) => {
-            let (samples, wall_us) = (super::lock(&monitor.timeline).samples(), super::wall_us());
+            let samples = super::lock(&monitor.timeline).samples();
+            let wall_us = super::wall_us();
             Html(StatusPageContent { status, history, settings, samples, wall_us, minutes }.html())
                 .into_response()
         }

@@ -64,7 +64,8 @@ pub struct SharedLogState {
 
 impl SharedLogState {
     pub fn new(node: &str, level: Level) -> Arc<SharedLogState> {
-        let (levels, tail) = (Levels::new(level), Mutex::new(Tail::new(super::wall_us())));
+        let levels = Levels::new(level);
+        let tail = Mutex::new(Tail::new(super::wall_us()));
         Arc::new(SharedLogState { node: node.to_owned(), levels, rates: Mutex::default(), tail })
     }
 
@@ -216,11 +217,13 @@ impl Drain for Filter {
     type Err = Never;
 
     fn log(&self, record: &Record<'_>, values: &OwnedKVList) -> Result<(), Never> {
-        let (SharedLogState { levels, rates, .. }, level) = (&*self.control, record.level());
+        let SharedLogState { levels, rates, .. } = &*self.control;
+        let level = record.level();
         if !levels.may_pass(level) {
             return Ok(());
         }
-        let (room, now) = (rooms::of(record.module()), Instant::now());
+        let room = rooms::of(record.module());
+        let now = Instant::now();
         if !levels.passes(room, level, now) {
             return Ok(());
         }

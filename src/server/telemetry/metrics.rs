@@ -135,7 +135,8 @@ impl Exposition {
 
     /// Prometheus text exposition format 0.0.4.
     pub fn text<'a>(self, measures: impl Into<Option<&'a EventMetrics>>) -> String {
-        let (mut registry, mut text) = (Registry::default(), String::new());
+        let mut registry = Registry::default();
+        let mut text = String::new();
         registry.register_collector(Box::new(self));
         if let Some(measures) = measures.into() {
             measures.register(registry.sub_registry_with_prefix("packmaster"));

@@ -36,8 +36,9 @@ impl NodeTelemetryState {
         logging: &Logging,
         more: ExtraMetrics,
     ) -> Result<(Arc<NodeTelemetryState>, Observer), TelemetryError> {
-        let (control, log, node) =
-            (logging.control.clone(), logging.log.clone(), &config.me().name);
+        let control = logging.control.clone();
+        let log = logging.log.clone();
+        let node = &config.me().name;
         let monitor = NodeTelemetryState::new(control.clone(), log.clone(), more);
         metrics::measure_syncs();
         let measures = monitor.measures.clone();

@@ -45,8 +45,8 @@ pub(super) struct TelemetrySinks {
 /// The default observer discards its results.
 impl Default for Observer {
     fn default() -> Observer {
-        let (log, control) =
-            (Logger::root(slog::Discard, slog::o!()), SharedLogState::new("", Level::Info));
+        let log = Logger::root(slog::Discard, slog::o!());
+        let control = SharedLogState::new("", Level::Info);
         Observer::new("", TelemetrySinks { measures: Arc::default(), log, control, traces: None })
     }
 }

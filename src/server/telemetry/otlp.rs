@@ -112,7 +112,8 @@ struct OtlpHttpClient {
 
 impl OtlpHttpClient {
     async fn run(self, mut queued: mpsc::Receiver<Span>, dropped: Counter, log: Logger) {
-        let (mut batch, mut worked) = (Vec::new(), true);
+        let mut batch = Vec::new();
+        let mut worked = true;
         while queued.recv_many(&mut batch, BATCH_MAX).await > 0 {
             let result = self.export(&batch).await;
             match &result {

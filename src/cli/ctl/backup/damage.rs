@@ -24,7 +24,8 @@ pub(super) enum RepairWaitOutcome {
 }
 
 pub(super) fn wait(client: &Client) -> RepairWaitOutcome {
-    let (begun, mut busy) = (Instant::now(), Instant::now());
+    let begun = Instant::now();
+    let mut busy = Instant::now();
     let mut last = None;
     loop {
         match client.status() {

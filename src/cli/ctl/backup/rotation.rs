@@ -119,7 +119,9 @@ pub(super) fn rotate(
     lineage: &LineageChecker<'_>,
 ) -> Result<RotationResult, String> {
     let new = Backup::open(new).ok_or("it cannot be read again, so no older backup was removed")?;
-    let (mut rotated, mut own, mut doubtful) = (RotationResult::default(), Vec::new(), Vec::new());
+    let mut rotated = RotationResult::default();
+    let mut own = Vec::new();
+    let mut doubtful = Vec::new();
     for name in before.iter().filter(|name| **name != new.name) {
         let has_origin = match recognise(name, lineage.origin()) {
             Some(BackupNameKind::Own(BackupFreshness::Current)) => true,
@@ -149,7 +151,8 @@ pub(super) fn rotate(
         own.extract_if(.., |backup| lineage.is_discarded(backup)).map(|backup| backup.name),
     );
     if keep.uses_dates() {
-        let (today, mut before) = (day_of(&new.name), None);
+        let today = day_of(&new.name);
+        let mut before = None;
         let misdated = own.extract_if(.., |backup| {
             let day = day_of(&backup.name);
             day > today || before.replace(day).is_some_and(|before| day < before)

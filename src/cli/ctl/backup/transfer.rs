@@ -372,7 +372,8 @@ impl ReadableFile for BufferedSource {
             let kept = &pending.bytes[(offset - pending.offset) as usize..];
             let (old, rest) = new.split_at_mut(kept.len().min(new.len()));
             old.copy_from_slice(&kept[..old.len()]);
-            (at, new) = (offset + old.len() as u64, rest);
+            at = offset + old.len() as u64;
+            new = rest;
         }
         if new.is_empty() {
             return Ok(());

@@ -25,7 +25,9 @@ pub(super) fn request(
     change: Request,
     may_be_starting: bool,
 ) -> Result<AdminReply, Failure> {
-    let (began, mut was_calm, mut shown) = (Instant::now(), false, false);
+    let began = Instant::now();
+    let mut was_calm = false;
+    let mut shown = false;
     loop {
         let reply = client.try_change(change.clone())?;
         let try_again = reply.try_again();

@@ -49,8 +49,8 @@ pub(super) struct InterruptGuard {
 impl InterruptGuard {
     /// Installs the handlers. A second signal exits at once. SIGHUP counts only if `has_terminal`, so `nohup` works.
     pub fn watch(has_terminal: bool) -> Result<InterruptGuard, Failure> {
-        let (is_signalled, leftovers) =
-            (Arc::new(AtomicBool::new(false)), Arc::<Mutex<PendingRestoreCleanup>>::default());
+        let is_signalled = Arc::new(AtomicBool::new(false));
+        let leftovers = Arc::<Mutex<PendingRestoreCleanup>>::default();
         for signal in [SIGINT, SIGTERM].into_iter().chain(has_terminal.then_some(SIGHUP)) {
             signal_hook::flag::register_conditional_default(signal, is_signalled.clone())
                 .map_err(refused)?;

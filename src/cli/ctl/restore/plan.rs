@@ -265,7 +265,8 @@ impl PreparedRestore {
             ..Default::default()
         };
         let Some(state) = &self.plan.state else { return sent };
-        let (base_hash, chain) = (bytes(&state.base_hash), bytes(&state.chain));
+        let base_hash = bytes(&state.base_hash);
+        let chain = bytes(&state.chain);
         RestoreSource {
             generation: state.generation,
             base_hash,
@@ -323,7 +324,8 @@ impl PreparedRestore {
     }
 
     pub fn json(&self) -> Value {
-        let (state, commits) = (self.plan.state.as_ref(), self.plan.given_up.as_ref());
+        let state = self.plan.state.as_ref();
+        let commits = self.plan.given_up.as_ref();
         let time = |point: Option<TransactionRef>| point.and_then(|point| rfc3339(point.time_us));
         json!({
             "outcome": "done",
@@ -348,7 +350,9 @@ fn send(
     interrupt: &InterruptGuard,
 ) -> Result<(), Failure> {
     let failed = |error| refused(format!("cannot read {}: {error}", path.display()));
-    let (mut file, mut offset, mut progress) = (File::open(path).map_err(failed)?, 0, progress());
+    let mut file = File::open(path).map_err(failed)?;
+    let mut offset = 0;
+    let mut progress = progress();
     while offset < len {
         let mut data = vec![0; (len - offset).min(u64::from(ADMIN_BYTES_MAX) - 4096) as usize];
         file.read_exact(&mut data).map_err(failed)?;

@@ -66,7 +66,8 @@ impl MembersByReachability {
     }
 
     fn listed_by(client: &Client, status: Status) -> Result<MembersByReachability, Failure> {
-        let (mut answering, mut missing) = (Vec::new(), Vec::new());
+        let mut answering = Vec::new();
+        let mut missing = Vec::new();
         for row in &status.nodes {
             // The given address may be the socket of this host, which needs no certificate.
             let is_given = client.has_one_node() && client.status()?.answered_by == row.name;
@@ -75,8 +76,9 @@ impl MembersByReachability {
                 Ok(own) if own.answered_by == row.name && own.cluster == status.cluster => {
                     let is_master =
                         own.master.as_ref() == Some(&row.name) && own.epoch >= status.epoch;
-                    let (id, name, is_witness) =
-                        (row.id, row.name.clone(), row.is(NodeRole::Witness));
+                    let id = row.id;
+                    let name = row.name.clone();
+                    let is_witness = row.is(NodeRole::Witness);
                     answering.push(ReachableMember {
                         id,
                         name,

@@ -120,7 +120,9 @@ fn files_from(client: &Client, seq: Seq) -> Result<(Vec<Arc<dyn DiskFile>>, u64)
         .map_err(|why| anyhow!("no node has a file that a majority confirms as current ({why})"))?;
     let bases = lock(&nodes).provenance().unwrap_or_default().bases;
     let newest = offers.first().map_or(0, |offer| u64::from(offer.id));
-    let (source, mut files, mut oldest): (SharedSource, _, _) = (nodes, Vec::new(), Seq(0));
+    let source: SharedSource = nodes;
+    let mut files = Vec::new();
+    let mut oldest = Seq(0);
     for (offer, generation) in offers.iter().zip((1..=newest).rev()) {
         if u64::from(offer.id) != generation {
             break;

@@ -153,7 +153,8 @@ fn nodes(status: &Status, age_ms: u64, width: usize) -> Table<'static> {
 
 fn latency(watched: &ScreenState, width: usize) -> Sparkline<'static> {
     let shown = || watched.latencies.iter().take(width).copied();
-    let (span, most) = (shown().count(), shown().flatten().max());
+    let span = shown().count();
+    let most = shown().flatten().max();
     let title = match most {
         Some(us) => {
             format!("commit latency, last {span} s, top {}", milliseconds(us as f64 / 1000.0))
@@ -171,7 +172,8 @@ fn details(watched: &ScreenState, width: usize) -> String {
     let mut text: String = failure.map(|line| wrap::paragraph(line, width)).collect();
     if let Some(status) = &watched.status {
         // On a small screen, the suggested command matters most.
-        let (summary, details) = (render::summary(status, width), render::details(status, width));
+        let summary = render::summary(status, width);
+        let details = render::details(status, width);
         text += &if status.next.is_empty() { summary + &details } else { details + &summary };
     }
     text

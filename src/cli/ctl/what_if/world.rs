@@ -171,7 +171,8 @@ impl SimulatedCluster {
     }
 
     pub fn kill(&mut self, node: usize) {
-        (self.nodes[node].core, self.nodes[node].client.is_closed) = (None, true);
+        self.nodes[node].core = None;
+        self.nodes[node].client.is_closed = true;
         // The connections are reset, and the next attempt is refused.
         for (ways, refused) in [(1, false), (3, true)] {
             self.tell_others(node, ways * self.delays.one_way_us, || Input::PeerDown {
@@ -269,7 +270,8 @@ impl SimulatedCluster {
     }
 
     fn act(&mut self, node: usize, action: Action) {
-        let (disk, sync_us) = (self.nodes[node].disk.clone(), self.delays.sync_us);
+        let disk = self.nodes[node].disk.clone();
+        let sync_us = self.delays.sync_us;
         match action {
             Action::Send { to, message } => self.send(node, to.0 as usize - 1, message),
             Action::ClientSend { conn, bytes } => {

@@ -318,10 +318,12 @@ pub fn check(
         let reads = record.reads.iter();
         let reads =
             reads.filter(|read| read.answered < asked && !is_given_up(read.asked, read.answered));
-        let (mut connection, mut lengths) = (0, Vec::new());
+        let mut connection = 0;
+        let mut lengths = Vec::new();
         for read in reads {
             if read.connection != connection || lengths.is_empty() {
-                (connection, lengths) = (read.connection, vec![0; books.len()]);
+                connection = read.connection;
+                lengths = vec![0; books.len()];
             }
             order.check_read(read, &mut lengths)?;
         }

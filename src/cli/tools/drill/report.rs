@@ -74,8 +74,10 @@ impl StepReport {
 
 /// The verdict in a few sentences.
 pub fn summary(verdict: DrillVerdict, steps: &[StepReport], total: &ClientStatistics) -> String {
-    let (number, last) = (steps.len(), steps.last().expect("the first step is always begun"));
-    let (name, error) = (last.name, last.error.as_deref().unwrap_or_default());
+    let number = steps.len();
+    let last = steps.last().expect("the first step is always begun");
+    let name = last.name;
+    let error = last.error.as_deref().unwrap_or_default();
     match verdict {
         DrillVerdict::Failed => {
             format!("FAILED in step {number}, {name}: {}", error.lines().next().unwrap_or(error))

@@ -128,7 +128,8 @@ impl DrillCommandRunner {
 
     /// Runs a command in its own process group, so that Ctrl-C on the terminal only reaches the drill.
     pub fn run(&self, command: &mut Command, what: &str) -> Result<CommandOutput> {
-        let (stdout, stderr) = (tempfile::tempfile()?, tempfile::tempfile()?);
+        let stdout = tempfile::tempfile()?;
+        let stderr = tempfile::tempfile()?;
         command.current_dir(&self.home).envs(self.exported.iter().cloned()).process_group(0);
         command.stdin(Stdio::null()).stdout(stdout.try_clone()?).stderr(stderr.try_clone()?);
         let child = command.spawn();
@@ -137,7 +138,8 @@ impl DrillCommandRunner {
         let mut wait = self.wait(what, Duration::from_millis(5));
         loop {
             if let Some(status) = group.0.try_wait()? {
-                let (stdout, stderr) = (text(stdout)?, text(stderr)?);
+                let stdout = text(stdout)?;
+                let stderr = text(stderr)?;
                 return Ok(CommandOutput { succeeded: status.success(), stdout, stderr });
             }
             wait.pause("")?;

@@ -80,7 +80,8 @@ pub fn check_ports(base: u16) -> Result<()> {
 impl DrillDeployment {
     pub fn new(home: &Path, port_base: u16, stop: &StopSignalCount) -> Result<DrillDeployment> {
         let shell = DrillCommandRunner::new(home, stop.clone())?;
-        let (home, stop) = (home.to_owned(), stop.clone());
+        let home = home.to_owned();
+        let stop = stop.clone();
         Ok(DrillDeployment {
             shell,
             hosts: Vec::new(),
@@ -293,7 +294,8 @@ impl DrillDeployment {
     fn check_processes(&mut self) -> Result<()> {
         for node in self.hosts.iter_mut().filter_map(|host| host.process.as_mut()) {
             if let Some(how) = node.newly_dead()? {
-                let (name, last) = (&node.plan.name, node.last_words());
+                let name = &node.plan.name;
+                let last = node.last_words();
                 bail!("{name} has exited unexpectedly ({how}). The end of its log:\n{last}");
             }
         }

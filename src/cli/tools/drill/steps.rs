@@ -112,7 +112,8 @@ impl Drill {
 
     /// Gives a new host its certificate and configuration, and starts its node.
     fn set_up(&mut self, host: usize, start: BootstrapMode<'_>) -> Result<()> {
-        let (name, dir) = (self.site.name(host), self.site.dir(host));
+        let name = self.site.name(host);
+        let dir = self.site.dir(host);
         self.type_line(format!(
             "packmaster cert node {name} && cp -rp certs/node-{name} {dir}/tls"
         ))?;
@@ -281,7 +282,8 @@ fn pack(drill: &mut Drill) -> Result<String> {
 fn promote(drill: &mut Drill) -> Result<String> {
     let old = drill.site.master()?;
     let new = (old + 1) % drill.site.hosts.len();
-    let (old_name, name) = (drill.site.name(old), drill.site.name(new));
+    let old_name = drill.site.name(old);
+    let name = drill.site.name(new);
     drill.type_line(format!("packmaster ctl promote {name}"))?;
     let has_moved = |status: &Status| (status.master.as_ref() == Some(&name)).then_some(());
     drill.site.wait_for(&format!("{name} to be master"), (old, ""), has_moved)?;
@@ -394,7 +396,8 @@ fn rescue(drill: &mut Drill) -> Result<String> {
 
 fn restore(drill: &mut Drill) -> Result<String> {
     const BACKUP: &str = "backup.durus";
-    let (safe_until, backed_up) = (drill.clients.checked_until, Instant::now());
+    let safe_until = drill.clients.checked_until;
+    let backed_up = Instant::now();
     drill.type_line(format!("packmaster ctl backup {BACKUP}"))?;
     drill.type_line(format!("packmaster shelf verify --restore-check {BACKUP}"))?;
     drill.work_for(drill.size.dwell)?;

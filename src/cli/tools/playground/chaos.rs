@@ -65,7 +65,8 @@ struct RandomFaultChoice {
 
 /// Deals the faults like cards, so that each comes once before any comes again.
 fn draws(seed: u64, nodes: usize) -> impl Iterator<Item = RandomFaultChoice> {
-    let (mut rng, mut deck) = (Rng::with_seed(seed), Vec::new());
+    let mut rng = Rng::with_seed(seed);
+    let mut deck = Vec::new();
     std::iter::from_fn(move || {
         if deck.is_empty() {
             deck = vec![Fault::Kill, Fault::Stop, Fault::Pack];
@@ -75,8 +76,8 @@ fn draws(seed: u64, nodes: usize) -> impl Iterator<Item = RandomFaultChoice> {
             rng.shuffle(&mut deck);
         }
         let victim = if rng.bool() { 0 } else { rng.usize(..nodes) };
-        let (partner, lasts) =
-            (rng.usize(1..nodes.max(2)), Duration::from_millis(rng.u64(FAULT_MS)));
+        let partner = rng.usize(1..nodes.max(2));
+        let lasts = Duration::from_millis(rng.u64(FAULT_MS));
         Some(RandomFaultChoice { fault: deck.pop()?, victim, partner, lasts })
     })
 }
@@ -135,7 +136,8 @@ impl ChaosRunner {
             "FOUND"
         );
         self.print(heading, json!({"seed": seed}));
-        let (mut done, mut tally) = (0, CommitAuditCounts::default());
+        let mut done = 0;
+        let mut tally = CommitAuditCounts::default();
         for draw in draws(seed, self.nodes.len()).take(rounds.unwrap_or(usize::MAX)) {
             self.sleep(REST);
             if self.stop.asked() {

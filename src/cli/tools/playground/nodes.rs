@@ -216,7 +216,8 @@ impl Node {
 
     pub fn start_again(&mut self) -> anyhow::Result<()> {
         self.child = spawn(&self.plan)?;
-        (self.died, self.was_killed) = (None, false);
+        self.died = None;
+        self.was_killed = false;
         Ok(())
     }
 

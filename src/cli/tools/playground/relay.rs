@@ -110,7 +110,8 @@ async fn carry(mut near: TcpStream, target: String, mut line: CuttableLink) -> s
     let mut far = TcpStream::connect(target).await?;
     near.set_nodelay(true)?;
     far.set_nodelay(true)?;
-    let ((near_read, near_write), (far_read, far_write)) = (near.split(), far.split());
+    let (near_read, near_write) = near.split();
+    let (far_read, far_write) = far.split();
     tokio::try_join!(pump(near_read, far_write, line.clone()), pump(far_read, near_write, line))?;
     Ok(())
 }

@@ -48,7 +48,9 @@ fn list(nodes: &[(&NodePlan, u32)], status: &Status) -> String {
     let master = status.master.as_deref().unwrap_or("nobody");
     let mut out = format!("A cluster of {} is up; {master} is master.\n\n", nodes.len());
     for (plan, pid) in nodes {
-        let (name, durus, http) = (&plan.name, &plan.durus, &plan.http);
+        let name = &plan.name;
+        let durus = &plan.durus;
+        let http = &plan.http;
         out.push_str(&format!(
             "  {name}  durus {durus}  http://{http}/  pid {pid}  {}\n",
             plan.data.display()
@@ -126,7 +128,9 @@ pub fn gist(status: &Status) -> String {
         status.nodes.iter().map(|node| (&node.name, node.answering, node.in_step)).collect();
     let generation = status.generation.as_ref().map(|generation| generation.number);
     let pack = status.pack.as_ref().map(|pack| &pack.phase);
-    let (master, epoch, paused) = (&status.master, status.epoch, status.paused);
+    let master = &status.master;
+    let epoch = status.epoch;
+    let paused = status.paused;
     format!("{:?} {master:?} {epoch} {generation:?} {nodes:?} {paused} {pack:?}", status.verdict)
 }
 

@@ -111,7 +111,8 @@ impl Drop for Writers {
 
 impl SharedWriterState {
     fn write(&self, writer: usize) {
-        let (mut node, mut number) = (writer, 0);
+        let mut node = writer;
+        let mut number = 0;
         while !self.ended.load(Ordering::Relaxed) {
             node = match self.write_at(&self.addresses[node], writer, &mut number) {
                 Ok(()) => writer,
@@ -154,7 +155,8 @@ fn create_lists(client: &mut DurusClient, count: usize) -> io::Result<Vec<u64>> 
 
 fn append(client: &mut DurusClient, head: u64, number: u64) -> io::Result<CommitAnswer> {
     client.sync()?;
-    let (mut page, mut records) = (load(client, head)?, Vec::new());
+    let mut page = load(client, head)?;
+    let mut records = Vec::new();
     if page.numbers.len() >= NUMBERS_PER_PAGE {
         let oid = client.new_oids(1)?[0];
         records.push(page.record(oid));

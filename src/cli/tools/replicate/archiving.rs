@@ -216,7 +216,9 @@ impl Archiver {
     ) -> JoinHandle<Result<(), Failure>> {
         lag.with_archive(every);
         std::thread::spawn(move || {
-            let (mut due, mut was_undecided, mut is_told) = (Instant::now() + every, false, false);
+            let mut due = Instant::now() + every;
+            let mut was_undecided = false;
+            let mut is_told = false;
             let mut trouble: Option<String> = None;
             loop {
                 let call = self.handover.waiting.wait(due);
@@ -235,7 +237,8 @@ impl Archiver {
                         if trouble.take().is_some() || !is_told {
                             self.tell_added();
                         }
-                        (self.added, is_told) = (0, true);
+                        self.added = 0;
+                        is_told = true;
                     }
                     Ok(Some(false)) if was_undecided => {}
                     Ok(Some(false)) => due = due.min(Instant::now() + DECIDE_AFTER),

@@ -118,7 +118,8 @@ pub(super) fn run(args: Args, replica: Replica, archiver: Option<Archiver>) -> R
 
 /// Catches SIGINT and SIGTERM. Returns cells for whether one has arrived, and which. A second signal kills the process.
 fn catch_signals() -> std::io::Result<(Arc<AtomicBool>, Arc<AtomicUsize>)> {
-    let (stops, which) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
+    let stops = Arc::new(AtomicBool::new(false));
+    let which = Arc::new(AtomicUsize::new(0));
     for signal in [SIGINT, SIGTERM] {
         flag::register_conditional_default(signal, stops.clone())?;
         flag::register_usize(signal, which.clone(), signal as usize)?;
@@ -206,7 +207,9 @@ impl ReplicaUpdateLoop {
             tell(&self.args, report, said.as_ref(), current.at.elapsed());
         }
         let is_first = self.current.is_none();
-        (self.said, self.current, self.pause) = (said, Some(current), None);
+        self.said = said;
+        self.current = Some(current);
+        self.pause = None;
         self.offer();
         self.archive
             .iter()

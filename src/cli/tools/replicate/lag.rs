@@ -67,7 +67,8 @@ impl SharedLagMetrics {
     /// Records that the archive has everything that the replica had at `at`.
     pub fn archived(&self, at: Instant, bytes: u64) {
         if let Some(archive) = &mut lock(&self.0).archive {
-            (archive.in_step, archive.is_up) = (at, true);
+            archive.in_step = at;
+            archive.is_up = true;
             archive.bytes += bytes;
         }
     }
@@ -98,7 +99,8 @@ impl SharedLagMetrics {
     }
 
     fn metrics(&self) -> String {
-        let (state, mut out) = (lock(&self.0), Exposition::default());
+        let state = lock(&self.0);
+        let mut out = Exposition::default();
         metrics! { out;
             "replica_source_up", "1 if the source answers, and a majority confirms it" => state.is_reached;
             "replica_lag_seconds", "Seconds since the replica had everything that the source had"

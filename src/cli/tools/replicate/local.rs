@@ -130,7 +130,8 @@ impl Source for LocalFileSource {
         let (path, file) = self.file(file)?;
         let mut buf = vec![0; READ_BYTES as usize];
         let mut hashes = Vec::new();
-        let (mut sha, mut at) = (Sha1::new(), range.start);
+        let mut sha = Sha1::new();
+        let mut at = range.start;
         while at < range.end {
             let end = range.end.min(at + piece.max(1));
             while at < end {

@@ -122,7 +122,8 @@ impl ClusterSource {
             // Keep the loopback addresses learned from another node if this one, reached by its public address, adds
             // none.
             if self.origin != Some(origin) || !peers.is_empty() {
-                (self.origin, self.learned) = (Some(origin), peers);
+                self.origin = Some(origin);
+                self.learned = peers;
             }
         }
         if self.current.as_ref().is_some_and(|node| self.given.contains(&node.address)) {
@@ -134,9 +135,12 @@ impl ClusterSource {
 
     /// Asks one node after the other, until one lists usable files.
     fn search(&mut self) -> Result<(ConnectedSourceNode, SourceNodeListing), NoSourceNodeError> {
-        let (mut no_node, mut tried, mut met) =
-            (NoSourceNodeError::default(), Vec::new(), BTreeSet::new());
-        let (mut unconfirmed, mut other_database, mut has_met_own) = (Vec::new(), None, false);
+        let mut no_node = NoSourceNodeError::default();
+        let mut tried = Vec::new();
+        let mut met = BTreeSet::new();
+        let mut unconfirmed = Vec::new();
+        let mut other_database = None;
+        let mut has_met_own = false;
         while let Some(address) = self.next_address(&tried) {
             tried.push(address.clone());
             let mut node = match ConnectedSourceNode::connect(&address, &self.credentials) {

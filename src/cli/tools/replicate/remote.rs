@@ -352,7 +352,8 @@ impl Source for RemoteSource {
     }
 
     fn hashes(&mut self, file: u32, range: Range<u64>, piece: u64) -> Result<Option<Vec<Chain>>> {
-        let (from, to) = (range.start, range.end);
+        let from = range.start;
+        let to = range.end;
         let data = self.ask(Verb::HashFile(HashFile { file, from, to, piece }))?.data;
         let (hashes, rest) = data.as_chunks::<{ Chain::LEN }>();
         if from < to && data.is_empty() {

@@ -26,7 +26,8 @@ pub struct Args {
 }
 
 pub fn run(args: Args) -> ExitCode {
-    let (input, output) = (io::stdin().lock(), BufWriter::new(io::stdout().lock()));
+    let input = io::stdin().lock();
+    let output = BufWriter::new(io::stdout().lock());
     match serve(&mut LocalFileSource::new(&args.file), input, output) {
         Ok(()) => ExitCode::SUCCESS,
         Err(why) => fail("packmaster source", why),

@@ -324,7 +324,8 @@ fn with_addresses(mut raw: RawConfig, args: &Args) -> Result<RawConfig> {
         let [durus, peer, http] = addresses(port);
         raw.listen.durus = Some(OneOrMore(vec![durus]));
         if is_new || Some(port) != present_port {
-            (raw.listen.peer, raw.listen.http) = (Some(peer), Some(http));
+            raw.listen.peer = Some(peer);
+            raw.listen.http = Some(http);
         }
         raw.advertise = Some(advertise);
     }

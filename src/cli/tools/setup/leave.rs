@@ -185,7 +185,9 @@ fn try_writing(home: &EnrolmentDirectory, file: &Path) -> Result<()> {
 }
 
 fn check_others(node: &RunningNode, is_confirmed: bool) -> Result<()> {
-    let (me, status, others) = (&node.status.answered_by, &node.status, others(node));
+    let me = &node.status.answered_by;
+    let status = &node.status;
+    let others = others(node);
     if others.is_empty() {
         return Ok(());
     }
@@ -208,7 +210,8 @@ fn remove_others(node: &RunningNode) -> Result<()> {
     // A majority must remain at each step.
     others.sort_by_key(|other| (other.answering, !other.is(NodeRole::Witness)));
     for other in others {
-        let (began, mut why) = (Instant::now(), String::new());
+        let began = Instant::now();
+        let mut why = String::new();
         while let Some(row) = node.client.status()?.node(&other.name) {
             if !row.is(NodeRole::Leaving) {
                 let remove = RemoveMember {
@@ -239,7 +242,8 @@ fn remove_others(node: &RunningNode) -> Result<()> {
 
 /// Exports `source` to `file`, verifying the chain of the source. Returns a description of the new file, for people.
 fn write(source: &Path, file: &Path) -> Result<String> {
-    let (objects, (directory, name)) = (past::open(source, &PointInTime::default())?, place(file)?);
+    let objects = past::open(source, &PointInTime::default())?;
+    let (directory, name) = place(file)?;
     let disk = PosixDisk::new(directory).for_copies().writing_behind();
     let built = export::write(
         &FilePrefix::of(open_read_only(source)?, objects.reached().end),

@@ -384,7 +384,8 @@ fn begin(home: &EnrolmentDirectory, raw: &RawConfig) -> Result<()> {
 /// Applies the options to the existing configuration. Once other nodes know the peer address, only `AddressOptions`
 /// changes that address.
 fn resume(home: &EnrolmentDirectory, given: RawConfig, file: &Path) -> Result<RawConfig> {
-    let (mut raw, note) = (home.read_node()?, home.note()?);
+    let mut raw = home.read_node()?;
+    let note = home.note()?;
     match note.original {
         Some(original) if imported::is_original(&original, file, home) => {}
         Some(original) => bail!(

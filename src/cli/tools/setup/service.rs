@@ -97,7 +97,8 @@ fn install(args: &Args) -> Result<()> {
         change_to_common_user(&home)?;
     }
     let plan = write(&home, false)?;
-    let (unit, title) = (&plan.unit, home.title());
+    let unit = &plan.unit;
+    let title = home.title();
     if is_in_terminal(unit) {
         start_unit(&plan)?;
         outln!(
@@ -295,7 +296,8 @@ fn write(home: &EnrolmentDirectory, chooses_user: bool) -> Result<SystemdUnitSpe
 
 /// A hash of the files and settings that the service reads at its start, and that a repeated command may change.
 fn inputs(plan: &SystemdUnitSpec) -> Result<String> {
-    let (unit, program) = (&plan.unit, plan.program.metadata()?);
+    let unit = &plan.unit;
+    let program = plan.program.metadata()?;
     let mut hash = Sha1::new();
     hash.update(format!(
         "{} {} {} {:?}",

@@ -103,12 +103,14 @@ fn gather(source: &str, disk: &dyn Disk, name: &str) -> Result<()> {
 /// Loads every object that the root reaches, all as of one point in time: the last sync after which no load was
 /// refused.
 fn from_server(client: &mut DurusClient, to: &mut ImportStagingFile) -> Result<()> {
-    let (mut seen, mut todo) = (RoaringTreemap::new(), BTreeSet::from([Oid::ROOT.0]));
+    let mut seen = RoaringTreemap::new();
+    let mut todo = BTreeSet::from([Oid::ROOT.0]);
     seen.insert(Oid::ROOT.0);
     // Objects that do not exist even after a sync. Stock Durus can store references to such objects.
     let mut missing = BTreeSet::new();
     loop {
-        let (mut is_changed, mut gone) = (false, BTreeSet::new());
+        let mut is_changed = false;
+        let mut gone = BTreeSet::new();
         while !todo.is_empty() {
             let batch: Vec<u64> = std::iter::from_fn(|| todo.pop_first()).take(BATCH).collect();
             client.load_all(&batch, |oid, answer| {
@@ -144,7 +146,8 @@ fn from_dfs20(mut file: BufReader<File>, to: &mut ImportStagingFile) -> Result<(
     };
     let index = number(&mut file, 8)?;
     let end = file.get_ref().metadata()?.len();
-    let (mut at, mut record): (u64, Vec<u8>) = (DFS20_RECORDS, Vec::new());
+    let mut at: u64 = DFS20_RECORDS;
+    let mut record: Vec<u8> = Vec::new();
     // A transaction counts only when it is complete.
     let mut transaction: Vec<(u64, Vec<u8>)> = Vec::new();
     while at < end {

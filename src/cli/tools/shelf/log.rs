@@ -131,8 +131,10 @@ impl TransactionJsonRow {
             Some(generation) => format!("{} {generation}", self.kind),
             None => self.kind.clone(),
         };
-        let (objects, bytes) = (self.objects.to_string(), self.bytes.to_string());
-        let (seq, epoch) = (number(self.seq), number(self.epoch));
+        let objects = self.objects.to_string();
+        let bytes = self.bytes.to_string();
+        let seq = number(self.seq);
+        let epoch = number(self.epoch);
         [seq, epoch, kind, text(&self.time), objects, bytes, text(&self.chain)]
     }
 }

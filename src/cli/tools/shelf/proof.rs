@@ -159,7 +159,9 @@ fn prove_seals(
     seals: &Receiver<SealHasherMessage>,
     bar: &ProgressBar,
 ) -> Result<Vec<HashMismatch>, DiskError> {
-    let (mut sha, mut at, mut bad) = (Sha1::new(), 0, Vec::new());
+    let mut sha = Sha1::new();
+    let mut at = 0;
+    let mut bad = Vec::new();
     let mut bytes = vec![0; HASH_BYTES as usize];
     for before in seals {
         let upto = match &before {
@@ -202,7 +204,8 @@ fn prove_runs(
             if check_chain(&before, tx, &chain).is_err() {
                 bad.push(HashMismatch::Transaction { offset });
             }
-            (before, offset) = (chain, offset + tx.len() as u64);
+            before = chain;
+            offset = offset + tx.len() as u64;
         }
         bar.inc(bytes.len() as u64);
     }

@@ -55,7 +55,8 @@ pub fn serve(args: &Args) -> Result<()> {
 
 /// Reports what is served and where, and serves it until the process exits.
 pub fn run(listener: &TcpListener, objects: ObjectLocations, whose: &str) -> Result<()> {
-    let (what, address) = (past::describe(&objects), listener.local_addr()?);
+    let what = past::describe(&objects);
+    let address = listener.local_addr()?;
     outln!("{whose} as of {what}, read-only, at {address}");
     accept(listener, objects)
 }
@@ -82,7 +83,8 @@ fn answer(served: &ServerState, mut stream: TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let limits = Limits::default();
     let broken = |reason: packmaster_core::durus::CloseReason| io::Error::other(reason.to_string());
-    let (mut heard, mut told) = (BytesMut::new(), BytesMut::new());
+    let mut heard = BytesMut::new();
+    let mut told = BytesMut::new();
     let mut read = vec![0; READ_BYTES];
     let mut is_committing = false;
     loop {

@@ -69,7 +69,8 @@ impl ObjectVersion {
 /// Every state of the object in the file, the oldest first.
 fn versions(args: &Args) -> Result<Vec<ObjectVersion>> {
     let file = open_read_only(&args.file)?;
-    let (oid, mut places) = (Oid(args.oid), Vec::new());
+    let oid = Oid(args.oid);
+    let mut places = Vec::new();
     let (scan, _) = scan_at(&file, &args.at, &progress_bar(), &mut |found| match found {
         ScanItem::Base { oid: its, offset } if its == oid => places.push((offset, None)),
         ScanItem::Plain { offset, records, .. } => {
@@ -109,7 +110,9 @@ pub fn show(args: &Args) -> Result<()> {
     let refs: Vec<u64> = refs(&version.record)?.map(|oid| oid.0).collect();
     let mut out = EscapingWriter(io::stdout().lock());
     if args.output == OutputFormat::Json {
-        let (seq, time, bytes) = (version.seq, &version.time, version.record.len());
+        let seq = version.seq;
+        let time = &version.time;
+        let bytes = version.record.len();
         let object = json!({
             "oid": args.oid, "class": class, "seq": seq, "time": time, "bytes": bytes, "refs": refs, "state": lines,
         });
@@ -135,9 +138,12 @@ pub fn show(args: &Args) -> Result<()> {
 pub fn history(args: &Args) -> Result<()> {
     let mut out = EscapingWriter(io::BufWriter::new(io::stdout().lock()));
     for version in versions(args)? {
-        let (class, bytes) = (class_of(&version.record)?, version.record.len());
+        let class = class_of(&version.record)?;
+        let bytes = version.record.len();
         if args.output == OutputFormat::Json {
-            let (seq, epoch, time) = (version.seq, version.epoch, &version.time);
+            let seq = version.seq;
+            let epoch = version.epoch;
+            let time = &version.time;
             let row = json!({"oid": args.oid, "class": class, "seq": seq, "epoch": epoch, "time": time,
                 "bytes": bytes});
             writeln!(out, "{row}")?;

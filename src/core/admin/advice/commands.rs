@@ -194,7 +194,8 @@ fn overrides(process: &Process) -> String {
 pub fn begin_anew(process: &Process) -> String {
     let old = format!("{}.old", process.data_dir);
     if has_own_configuration(process) {
-        let (data, file) = (quoted(&process.data_dir), quoted(&format!("{old}/{CURRENT}")));
+        let data = quoted(&process.data_dir);
+        let file = quoted(&format!("{old}/{CURRENT}"));
         return format!(
             "mv {data} {} && packmaster serve --file {file} --data {data}",
             quoted(&old)

@@ -16,7 +16,8 @@ pub(super) fn add_advice(view: &ClusterView, given: &mut Vec<Advice>) {
         let member = view.data_members().find(|member| has_it(NodeId(member.id)))?;
         Some(NodeLocation::new(view, member))
     };
-    let (garbage, needed) = (first_with(DamageContent::Garbage), first_with(DamageContent::Needed));
+    let garbage = first_with(DamageContent::Garbage);
+    let needed = first_with(DamageContent::Needed);
     let is_hopeful = needed.is_none() && first_with(DamageContent::NotExamined).is_none();
     let is_examined = garbage.is_some() || first_with(DamageContent::Examining).is_some();
     if let Some(repair) = repair_from_backup(view).filter(|_| !(is_hopeful && is_examined)) {

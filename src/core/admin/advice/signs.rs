@@ -62,7 +62,8 @@ fn stalled_node(view: &ClusterView, stalled: &[[NodeId; 2]]) -> Option<Advice> {
     let id = ends.max_by_key(|id| (links_of(*id).count(), view.open_master() != Some(*id)))?;
     let others =
         links_of(id).flatten().filter(|other| **other != id).map(|other| view.name(*other));
-    let (name, others) = (view.name(id), Vec::from_iter(others).join(" or "));
+    let name = view.name(id);
+    let others = Vec::from_iter(others).join(" or ");
     let why = format!(
         "data does not flow between {name} and {others}. Check that the firewalls allow connections to the peer port \
          in both directions, and that the network carries packets as large as the MTU of the hosts"
@@ -86,7 +87,8 @@ pub(in crate::admin) fn endless_pack(view: &ClusterView) -> Option<Advice> {
 }
 
 fn many_conflicts(view: &ClusterView) -> Option<Advice> {
-    let (mut commits, mut conflicts) = (0, 0);
+    let mut commits = 0;
+    let mut conflicts = 0;
     for beat in view.state.members.iter().filter_map(|member| view.fresh_beat(NodeId(member.id))) {
         commits += u128::from(beat.report().recent_commits);
         conflicts += u128::from(beat.report().recent_conflicts);

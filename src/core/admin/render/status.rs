@@ -220,7 +220,8 @@ pub fn members(status: &Status) -> Table {
     let mut table = plain_table();
     table.set_header(["node", "id", "disk", "role", "priority", "peer", "durus", "state"]);
     for node in &status.nodes {
-        let (NodeStatus { name, role, addresses, .. }, state) = (node, node.state_in_words());
+        let NodeStatus { name, role, addresses, .. } = node;
+        let state = node.state_in_words();
         let disk = node.disk_id.as_deref().and_then(|id| id.get(..8)).unwrap_or("-");
         let priority = if node.may_be_master { node.priority.to_string() } else { "never".into() };
         let id = node.id.to_string();

@@ -211,13 +211,15 @@ impl AdminRequestHandler {
     fn give(&mut self, number: u64, leader: NodeId, own: &Beat, cx: &mut Context) {
         let open = self.open.remove(&number).expect("it is open");
         self.count += 1;
-        let (number, given) = (self.count, Some(cx.raft.driver().term()));
+        let number = self.count;
+        let given = Some(cx.raft.driver().term());
         let open = PendingAdminRequest { given, forwarded: RetryTimer::default(), ..open };
         let open = self.open.entry(number).or_insert(open);
         if leader != cx.setup.id {
             return open.forward(number, leader, cx);
         }
-        let (asked, message) = (own_asked(number, cx), open.message.clone());
+        let asked = own_asked(number, cx);
+        let message = open.message.clone();
         if let Some(done) = answer_as_leader(asked, message, &open.seen, own, cx) {
             self.tell(number, done, cx);
         }

@@ -83,7 +83,8 @@ impl FilePresenceChecker {
         let expected = expected(cx);
         cx.disk(DiskTaskPurpose::Names, DiskTask::LookAtNames(expected));
         cx.out.push(Action::RaftLook);
-        (self.checking, self.checking_raft_log) = (true, true);
+        self.checking = true;
+        self.checking_raft_log = true;
     }
 
     pub(in crate::node) fn on_raft_checked(

@@ -222,7 +222,8 @@ fn other_members(cx: &Context) -> Vec<NodeId> {
 
 /// This node's heartbeat, without the fields that the handlers fill in.
 pub fn beat(cx: &Context) -> Beat {
-    let (shelf, voter) = (cx.file.shelf(), &cx.voter);
+    let shelf = cx.file.shelf();
+    let voter = &cx.voter;
     let awaits_epoch = voter.awaits_epoch().filter(|epoch| *epoch == voter.promised());
     Beat {
         boot: cx.setup.boot.0,

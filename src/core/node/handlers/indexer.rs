@@ -62,7 +62,8 @@ impl ScrubFindings<'_> {
 
 impl Indexer {
     pub(in crate::node) fn new(shelf: &Shelf) -> Indexer {
-        let (of, saved) = (shelf.base_hash(), shelf.opened_by());
+        let of = shelf.base_hash();
+        let saved = shelf.opened_by();
         Indexer {
             of,
             saved,
@@ -123,8 +124,10 @@ impl Indexer {
 
     /// Cancels the job and forgets the saved index. Returns whether there may be an index on the disk.
     fn cancel(&mut self, cx: &mut Context) -> bool {
-        let (job, saved) = (self.job.take(), self.saved.take());
-        (self.is_replacing, self.written) = (false, None);
+        let job = self.job.take();
+        let saved = self.saved.take();
+        self.is_replacing = false;
+        self.written = None;
         cx.file.shelf_mut().expect_no_index();
         if let Some(job) = job {
             jobs::cancel_job(job, cx);
@@ -151,7 +154,8 @@ impl Indexer {
     }
 
     fn begin_if_grown(&mut self, cx: &mut Context) {
-        let (shelf, bytes_min) = (cx.file.shelf(), cx.setup.index_bytes_min);
+        let shelf = cx.file.shelf();
+        let bytes_min = cx.setup.index_bytes_min;
         let seq = cx.file.committed().min(cx.file.durable().seq);
         // After commits were discarded, the file may have been truncated below the end of the index.
         let saved =
@@ -188,7 +192,8 @@ impl Indexer {
             Ok(JobOutcome::Indexed(written)) => {
                 let saved = written.saved;
                 slog::debug!(cx.log, "the index is saved"; "until" => %saved.tip, "bytes" => saved.bytes);
-                (self.saved, self.written) = (Some(saved), Some(written));
+                self.saved = Some(saved);
+                self.written = Some(written);
             }
             Ok(_) => {}
             Err(error) => {

@@ -172,7 +172,8 @@ impl FileReconstructor {
         }
         let peers = running.iter().rev().map(|(id, _)| *id).collect();
         pause.asked = running;
-        let (copies, stage) = (BTreeMap::new(), ReconstructionStage::Summing { job: 0 });
+        let copies = BTreeMap::new();
+        let stage = ReconstructionStage::Summing { job: 0 };
         self.attempt = Some(ReconstructionAttempt { damaged, peers, offset: 0, copies, stage });
         self.continue_comparison(cx);
     }
@@ -191,7 +192,8 @@ impl FileReconstructor {
             return None;
         }
         let shelf = cx.file.shelf();
-        let (generation, tip) = (shelf.generation(), cx.file.durable());
+        let generation = shelf.generation();
+        let tip = cx.file.durable();
         if let Some(kept) = &self.kept
             && kept.is_all
             && (kept.generation == generation || shelf.is_placeholder())
@@ -217,7 +219,8 @@ impl FileReconstructor {
     fn fail(&mut self, cx: &Context) {
         let (Some(attempt), Some(pause)) = (self.attempt.take(), &mut self.pause) else { return };
         let ms = (RESTORE_AFTER_MS << pause.failures.min(8)).min(RESTORE_AGAIN_MS_MAX);
-        (pause.since, pause.ms) = (cx.now, ms + attempt.damaged.end() / BYTES_PER_PAUSE_MS);
+        pause.since = cx.now;
+        pause.ms = ms + attempt.damaged.end() / BYTES_PER_PAUSE_MS;
         pause.failures += 1;
     }
 
@@ -269,7 +272,9 @@ impl FileReconstructor {
         if (reply.id, Some(&from)) != (*id, attempt.peers.last()) {
             return Ok(());
         }
-        let (offset, until, upto) = (attempt.offset, attempt.until(), reply.upto);
+        let offset = attempt.offset;
+        let until = attempt.until();
+        let upto = reply.upto;
         let fits = |block: &pb::DifferingBlock| {
             (offset..until).contains(&block.offset)
                 && block.offset.is_multiple_of(CHECK_BLOCK)
@@ -349,7 +354,8 @@ impl FileReconstructor {
 
     fn on_whole(&mut self, restored: FilePatches, cx: &mut Context) {
         let Some(attempt) = &mut self.attempt else { return };
-        let (shelf, tip) = (cx.file.shelf(), restored.tip);
+        let shelf = cx.file.shelf();
+        let tip = restored.tip;
         let has_it = shelf.tip() == tip || shelf.find(&tip).unwrap_or(false);
         let stage = match &attempt.damaged {
             // If other nodes know of later transactions, the file was already too short before it was damaged.
@@ -412,9 +418,11 @@ fn write(blocks: Patches, cx: &mut Context) -> Option<ReconstructionStage> {
     if blocks.is_empty() || free < blocks.len() as u64 * CHECK_BLOCK + FREE_BYTES_MIN {
         return None;
     }
-    let (shelf, now) = (cx.file.shelf(), cx.now.wall_us);
+    let shelf = cx.file.shelf();
+    let now = cx.now.wall_us;
     let offsets = blocks.keys().copied().collect();
-    let (name, blocks) = (shelf.name(), blocks.into_iter().collect());
+    let name = shelf.name();
+    let blocks = blocks.into_iter().collect();
     let patch =
         BlockPatch::of_node(shelf.file(), name, shelf.generation(), shelf.base_hash(), blocks, now);
     Some(ReconstructionStage::Writing {

@@ -254,7 +254,8 @@ impl ScrubScheduler {
         if self.running.as_ref().is_none_or(|running| running.paced) {
             self.asked = true;
         }
-        let (generation, len) = (cx.file.generation(), cx.file.tip().offset);
+        let generation = cx.file.generation();
+        let len = cx.file.tip().offset;
         Ok(format!("verifying generation {generation}, {len} bytes"))
     }
 }

@@ -95,7 +95,9 @@ pub(super) fn open_current(
         return begin_anew(&**disk, promised, Some(&name), now);
     }
     let (OpenedShelf { shelf, torn }, damage) = at(&name, opened)?;
-    let (generation, tip, file) = (shelf.generation(), shelf.tip(), shelf.file());
+    let generation = shelf.generation();
+    let tip = shelf.tip();
+    let file = shelf.file();
     let noted = synced::noted(&**disk, generation)?;
     let damage = check_file_end(&shelf, damage, noted, others, log)?;
     let damage = damage.filter(|_| !mutant!(CorruptionCutAsTorn));
@@ -153,7 +155,8 @@ fn check_file_end(
     others: bool,
     log: &slog::Logger,
 ) -> Result<Option<ShelfError>, StartError> {
-    let (tip, file) = (shelf.tip(), shelf.file());
+    let tip = shelf.tip();
+    let file = shelf.file();
     if let Some(ShelfError::Corrupt { offset, why, .. }) = &found
         && !others
         && tip.offset >= noted
@@ -303,7 +306,8 @@ fn begin_anew(
         let generation = generation_of(name).filter(|_| name != FIRST).or(noted);
         let generation = generation.unwrap_or(Generation(1));
         let file = disk.open(name)?;
-        let (len, noted) = (file.len()?, synced::noted(disk, generation)?);
+        let len = file.len()?;
+        let noted = synced::noted(disk, generation)?;
         let (end, bound) = how_far(name, &*file, len, noted)?;
         let fresh = || format!("orphans/{name}-damaged-{}", now.wall_us);
         keep_as = Some(unused_name(disk, name)?.unwrap_or_else(fresh));

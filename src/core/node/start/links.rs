@@ -71,7 +71,8 @@ fn are_equal(a: &dyn DiskFile, b: &dyn DiskFile) -> Result<bool, StartError> {
         return Ok(false);
     }
     let mut at = 0;
-    let (mut left, mut right) = (vec![0; PIECE], vec![0; PIECE]);
+    let mut left = vec![0; PIECE];
+    let mut right = vec![0; PIECE];
     while at < len {
         let piece = PIECE.min((len - at) as usize);
         a.read_at(at, &mut left[..piece])?;
@@ -92,7 +93,8 @@ fn the_only_one(
     let [name] = names else { return Ok(None) };
     // A damaged file proves nothing.
     let Ok(opened) = Shelf::open(disk, name) else { return Ok(None) };
-    let (tip, noted) = (opened.shelf.tip(), synced::noted(disk, opened.shelf.generation())?);
+    let tip = opened.shelf.tip();
+    let noted = synced::noted(disk, opened.shelf.generation())?;
     let proved = tip.epoch == promised && noted > 0 && noted <= tip.offset;
     Ok(proved.then(|| name.clone()))
 }

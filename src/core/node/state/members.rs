@@ -145,7 +145,8 @@ pub fn admit(
 
 /// A change of the members was applied, or a state with other members has replaced the previous one.
 pub fn on_members_changed(cx: &mut Context) {
-    let (voters, learners) = (cx.control.raft_voters(), cx.control.raft_learners());
+    let voters = cx.control.raft_voters();
+    let learners = cx.control.raft_learners();
     cx.raft.driver_mut().set_members(&voters, &learners, cx.control.last_node());
     let me = cx.setup.id;
     let others = cx.control.members().map(|member| member.id).filter(|id| *id != me);
@@ -208,7 +209,8 @@ pub fn let_moved_in(cx: &mut Context) {
     cx.members.moved.remove(&id);
     let change = Some(MemberChange { peer: Some(peer), ..MemberChange::default() });
     let reason = "it reports that it has moved, and has its certificate".to_owned();
-    let (after, asked_by) = (cx.control.members_changed(), AUTOMATIC.to_owned());
+    let after = cx.control.members_changed();
+    let asked_by = AUTOMATIC.to_owned();
     consensus::propose(
         Kind::MemberSet(MemberSet { node: id.0, asked_by, after, reason, change }),
         cx,
@@ -260,7 +262,8 @@ pub fn others_behind(member: NodeId, own: &Beat, cx: &Context) -> Vec<NodeId> {
 /// without force, and no majority has heard from the old one for `repair.replace_after`.
 pub fn let_new_disk_in(own: &Beat, cx: &mut Context) {
     let Some(after_ms) = cx.settings.replace_after_ms else { return };
-    let (me, voters) = (cx.setup.id, cx.control.raft_voters());
+    let me = cx.setup.id;
+    let voters = cx.control.raft_voters();
     let replaced = cx.control.members().find_map(|member| {
         let disk = other_disk(member.id, cx).filter(|disk| disk.can_replace)?;
         let unheard = cx.peers.health().count(me, member.id, &voters, after_ms, cx.now);

@@ -28,7 +28,8 @@ impl NodeSelector {
     /// Prefers the cluster of an earlier process, since the configured list may lead to another cluster by now.
     pub fn remember(&mut self, origin: Bytes, addresses: Vec<String>) {
         if self.origin.is_empty() && !origin.is_empty() && !addresses.is_empty() {
-            (self.origin, self.is_remembered) = (origin, true);
+            self.origin = origin;
+            self.is_remembered = true;
             self.add_learned(addresses);
         }
     }
@@ -55,7 +56,8 @@ impl NodeSelector {
         let Some(origin) = listed.max().filter(|origin| !origin.is_empty()) else { return };
         let since = *self.other_since.get_or_insert(now);
         if !self.is_remembered || now.since_ms(since) >= REMEMBERED_CLUSTER_MS {
-            (self.origin, self.is_remembered) = (Bytes::copy_from_slice(origin), false);
+            self.origin = Bytes::copy_from_slice(origin);
+            self.is_remembered = false;
         }
     }
 

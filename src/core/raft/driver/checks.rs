@@ -15,7 +15,8 @@ impl Driver {
         claimed: bool,
     ) -> Result<(), DriverError> {
         let from = message.from;
-        let (term, last) = (self.term(), self.node.raft.raft_log.last_index());
+        let term = self.term();
+        let last = self.node.raft.raft_log.last_index();
         let is = |kind: MessageType| message.msg_type == kind as u32;
         let disbelieved = |number| DriverError::Disbelieved { from, number };
         if !mutant!(FarTermBelieved) {
@@ -23,7 +24,8 @@ impl Driver {
         }
         let votes = is(MessageType::MsgRequestVote) || is(MessageType::MsgRequestPreVote);
         if votes && message.log_term >= message.term.max(1) {
-            let (theirs, ours) = (message.log_term, message.term);
+            let theirs = message.log_term;
+            let ours = message.term;
             return Err(disbelieved(ImplausibleNumber {
                 what: "term of its last entry",
                 theirs,
@@ -55,7 +57,9 @@ impl Driver {
     /// Refuses messages on which raft-rs would panic.
     pub(super) fn check(&self, message: &Message) -> Result<(), DriverError> {
         let log = &self.node.raft.raft_log;
-        let (from, last, committed) = (message.from, log.last_index(), log.committed);
+        let from = message.from;
+        let last = log.last_index();
+        let committed = log.committed;
         let current = message.term == self.term();
         match message.msg_type {
             MessageType::MsgHeartbeat if message.term >= self.term() && message.commit > last => {
@@ -84,7 +88,9 @@ impl Driver {
             MessageType::MsgAppendResponse
                 if current && self.is_leader() && !message.reject && message.index > last =>
             {
-                let (what, theirs, ours) = ("acknowledged index", message.index, last);
+                let what = "acknowledged index";
+                let theirs = message.index;
+                let ours = last;
                 let number = ImplausibleNumber { what, theirs, ours };
                 Err(DriverError::Disbelieved { from, number })
             }

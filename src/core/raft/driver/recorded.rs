@@ -59,7 +59,8 @@ impl Driver {
 impl RecordedFollowerProgress {
     fn of(progress: &Progress) -> RecordedFollowerProgress {
         // The indexes in flight are private, but freeing them one by one from a copy reveals them.
-        let (mut left, mut in_flight) = (progress.ins.clone(), Vec::new());
+        let mut left = progress.ins.clone();
+        let mut in_flight = Vec::new();
         for index in progress.matched..progress.next_idx {
             let before = left.count();
             if before == 0 {
@@ -92,8 +93,9 @@ impl RecordedFollowerProgress {
             progress.pending_snapshot,
             progress.committed_index,
         ] = self.indexes;
-        (progress.state, progress.paused, progress.recent_active) =
-            (*STATES.get(self.state)?, self.paused, self.recent_active);
+        progress.state = *STATES.get(self.state)?;
+        progress.paused = self.paused;
+        progress.recent_active = self.recent_active;
         self.in_flight.into_iter().for_each(|index| progress.ins.add(index));
         Some(())
     }
@@ -101,7 +103,8 @@ impl RecordedFollowerProgress {
 
 impl Serialize for Driver {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        let (raft, (snapshot, entries)) = (&self.node.raft, self.node.store().content());
+        let raft = &self.node.raft;
+        let (snapshot, entries) = self.node.store().content();
         let log = RaftRecord {
             hard_state: Some(convert::hard_state_from_raft(&raft.hard_state())),
             entries: entries.iter().map(convert::entry_from_raft).collect(),
@@ -152,13 +155,16 @@ fn restore(saved: RecordedDriverState) -> Option<Driver> {
         RawNode::new(&config(id, applied, saved.election_ticks), log, &replay_log::no_log())
             .ok()?;
     let raft = &mut node.raft;
-    (raft.state, raft.leader_id) = (*ROLES.get(saved.role)?, saved.leader);
-    (raft.lead_transferee, raft.election_elapsed) = (saved.transferee, saved.election_elapsed);
+    raft.state = *ROLES.get(saved.role)?;
+    raft.leader_id = saved.leader;
+    raft.lead_transferee = saved.transferee;
+    raft.election_elapsed = saved.election_elapsed;
     saved.votes.into_iter().for_each(|(id, vote)| raft.mut_prs().record_vote(id, vote));
     for (id, follower) in saved.followers {
         follower.restore(raft.mut_prs().get_mut(id)?)?;
     }
-    let (pending, out) = (PersistBatch::default(), RaftOutput::default());
+    let pending = PersistBatch::default();
+    let out = RaftOutput::default();
     let mut driver = Driver {
         id,
         members,

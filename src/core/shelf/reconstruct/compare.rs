@@ -55,7 +55,8 @@ pub(super) fn all_differences(
     ours: &dyn DiskFile,
     copy: &dyn DiskFile,
 ) -> Result<Patches, DiskError> {
-    let (mut blocks, end) = (Patches::new(), ours.len()?.min(copy.len()?));
+    let mut blocks = Patches::new();
+    let end = ours.len()?.min(copy.len()?);
     let part = BLOCKS_MAX as u64 * CHECK_BLOCK;
     for from in (0..end).step_by(part as usize) {
         let range = from..end.min(from + part);

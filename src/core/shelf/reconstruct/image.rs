@@ -91,7 +91,8 @@ impl ReadableFile for LayeredFile {
         };
         buf.fill(0);
         for layer in self.layers.iter().rev() {
-            let (from, to) = (offset.max(layer.from), end.min(layer.to));
+            let from = offset.max(layer.from);
+            let to = end.min(layer.to);
             if from < to {
                 let part = &mut buf[(from - offset) as usize..(to - offset) as usize];
                 layer.file.read_unchecked(from - layer.from, part)?;

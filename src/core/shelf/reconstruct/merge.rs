@@ -162,7 +162,8 @@ impl DamagedFileMerge {
     }
 
     fn next_mixture(&mut self) -> Result<Option<Arc<Patches>>, DiskError> {
-        let (at, file) = (self.at(), self.file());
+        let at = self.at();
+        let file = self.file();
         let before = self.verified.and_then(|reached| reached.chain());
         let bytes = if before.is_some() { 1 } else { self.damaged.end().max(1) };
         let tries = (TRIED_BYTES_MAX / bytes).clamp(TRIES_MIN, TRIES_MAX) as usize;
@@ -221,7 +222,8 @@ impl DamagedFileMerge {
         for offset in blocks {
             let before = image::block(&*self.file(), offset)?;
             let mut block = before.clone();
-            let (from, to) = (at.max(offset), unit.end.min(offset + CHECK_BLOCK));
+            let from = at.max(offset);
+            let to = unit.end.min(offset + CHECK_BLOCK);
             apply_patches(
                 mixture,
                 from,

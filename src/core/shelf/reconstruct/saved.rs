@@ -40,7 +40,8 @@ impl FilePatches {
     }
 
     pub(super) fn save(&self, disk: &dyn Disk, kept: &SetAsideFile) -> Result<(), DiskError> {
-        let (name, tip) = (kept.pieces[0].name.as_bytes(), self.tip);
+        let name = kept.pieces[0].name.as_bytes();
+        let tip = self.tip;
         let mut bytes = [&(name.len() as u64).to_be_bytes(), name].concat();
         bytes.extend([tip.epoch.0, tip.seq.0, tip.offset].map(u64::to_be_bytes).concat());
         bytes.extend(tip.chain.0);
@@ -67,7 +68,8 @@ impl FilePatches {
         from: u64,
         to: &dyn DiskFile,
     ) -> Result<(), DiskError> {
-        let (file, end) = (self.file(disk, kept)?, self.tip.offset);
+        let file = self.file(disk, kept)?;
+        let end = self.tip.offset;
         for at in (from..end).step_by(COPY as usize) {
             let bytes = read_unchecked(&*file, at, COPY.min(end - at) as usize)?;
             to.write_at(at, &bytes).map_err(|error| disk_space::missed(disk, error, end - at))?;
@@ -94,7 +96,9 @@ fn decode(bytes: &[u8], piece: &str) -> Option<FilePatches> {
     if u32::from_be_bytes(*sum) != crc32c::crc32c(rest) || counted(rest)? != piece.as_bytes() {
         return None;
     }
-    let (epoch, seq, offset) = (Epoch(number(rest)?), Seq(number(rest)?), number(rest)?);
+    let epoch = Epoch(number(rest)?);
+    let seq = Seq(number(rest)?);
+    let offset = number(rest)?;
     let tip = Tip { epoch, seq, offset, chain: Chain::from_slice(rest.split_off(..Chain::LEN)?)? };
     let mut blocks = Patches::new();
     while !rest.is_empty() {

@@ -23,7 +23,8 @@ impl Scan {
         self.accept(BASE_START)?;
         self.phase = if len == 0 { ScanPhase::Map } else { ScanPhase::Base };
         if self.skips_base {
-            (self.at, self.phase) = (self.base_end, ScanPhase::Map);
+            self.at = self.base_end;
+            self.phase = ScanPhase::Map;
         }
         Ok(())
     }
@@ -44,7 +45,8 @@ impl Scan {
         {
             self.base_records += 1;
             visit(ScanItem::Base { oid: head.oid, offset: at });
-            (at, rest) = (at + head.len, others);
+            at = at + head.len;
+            rest = others;
         }
         if at > self.at {
             self.accept(at)?
@@ -59,7 +61,8 @@ impl Scan {
 
     /// Reads one record of any length, or says what is wrong with it.
     fn base_record(&mut self, visit: &mut dyn FnMut(ScanItem<'_>)) -> Result<(), ShelfError> {
-        let (offset, room) = (self.at, self.base_end - self.at);
+        let offset = self.at;
+        let room = self.base_end - self.at;
         let head = self.reader.bytes(offset, room.min(RECORD_HEAD as u64) as usize)?;
         let Some(BaseRecordHeader { oid, len, refs_at }) = BaseRecordHeader::parse(head, room)
         else {
@@ -130,7 +133,9 @@ impl BaseRecordHeader {
     fn parse(bytes: &[u8], room: u64) -> Option<BaseRecordHeader> {
         let head = bytes.first_chunk::<RECORD_HEAD>()?;
         let field = |at| u64_at(head, at).unwrap_or_default();
-        let (len, oid, inner) = (field(0).checked_add(8)?, field(8), field(16));
+        let len = field(0).checked_add(8)?;
+        let oid = field(8);
+        let inner = field(16);
         let refs_at = RECORD_HEAD as u64 + (field(20) & u64::from(u32::MAX));
         let fits = len <= room && len.checked_sub(refs_at)? % 8 == 0;
         (fits && oid == inner && oid != u64::MAX).then_some(BaseRecordHeader {

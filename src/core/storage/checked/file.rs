@@ -128,7 +128,9 @@ impl CheckedFile {
         if !tail.is_empty() {
             self.read_from(source, end, tail)?;
         }
-        let (head, buf, tail) = (&*head, &*buf, &*tail);
+        let head = &*head;
+        let buf = &*buf;
+        let tail = &*tail;
         let parts = |range: Range<u64>| {
             (
                 within(head, span.start, range.clone()),
@@ -237,7 +239,8 @@ impl CheckedFile {
         if piece.is_of(bytes) || new.is_empty() {
             return piece.is_of(bytes);
         }
-        let (from, to) = (piece.from.max(range.start), piece.to.min(range.end));
+        let from = piece.from.max(range.start);
+        let to = piece.to.min(range.end);
         bytes[(from - piece.from) as usize..(to - piece.from) as usize].copy_from_slice(within(
             new,
             range.start,
@@ -250,7 +253,8 @@ impl CheckedFile {
 /// The part of `bytes`, which begin at `offset`, that is in `range`.
 fn within(bytes: &[u8], offset: u64, range: Range<u64>) -> &[u8] {
     let end = offset + bytes.len() as u64;
-    let (from, to) = (range.start.max(offset), range.end.min(end));
+    let from = range.start.max(offset);
+    let to = range.end.min(end);
     if from >= to {
         return &[];
     }
@@ -342,7 +346,8 @@ impl DiskFile for CheckedFile {
         let Some(saved) = saved else { return Ok(None) };
         let _changing = self.table.change();
         let len = self.file.len()?;
-        let (mut good, mut bad) = (vec![BlockSums::new(0)], Vec::new());
+        let mut good = vec![BlockSums::new(0)];
+        let mut bad = Vec::new();
         let mut piece = vec![0; PIECE_BYTES];
         for at in (0..end).step_by(CHECK_BLOCK as usize) {
             let nth = at as usize % PIECE_BYTES;
@@ -420,7 +425,8 @@ impl DiskFile for CheckedFile {
     }
 
     fn sync(&self) -> Result<(), DiskError> {
-        let (changes, end) = (self.table.changes.load(Ordering::Acquire), self.table.read().end());
+        let changes = self.table.changes.load(Ordering::Acquire);
+        let end = self.table.read().end();
         self.file.sync()?;
         // Bytes that were cut off or overwritten in the meantime were not synced.
         let _changing = self.table.change();

@@ -96,7 +96,8 @@ impl FileChecksumState {
         table_file::write(disk, name, of, &sums)?;
         let mut saving = self.saving();
         if saving.of == Some(of) {
-            (saving.blocks, saving.changes) = (blocks, changes);
+            saving.blocks = blocks;
+            saving.changes = changes;
         }
         Ok(true)
     }
@@ -104,7 +105,8 @@ impl FileChecksumState {
     /// Records the identity of the file and the end of its base, after the file was verified.
     pub fn identify(&self, of: DataFileIdentity, base_end: u64) {
         let mut saving = self.saving();
-        (saving.of, saving.base_blocks) = (Some(of), base_end.div_ceil(CHECK_BLOCK));
+        saving.of = Some(of);
+        saving.base_blocks = base_end.div_ceil(CHECK_BLOCK);
     }
 
     /// No code panics while it holds these locks, so the content of a poisoned lock is valid.

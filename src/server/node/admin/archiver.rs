@@ -93,11 +93,9 @@ pub(in crate::node) fn start(
     disk: Arc<dyn Disk>,
     log: Logger,
 ) {
-    let (asker, directory, failed) = (
-        CoreClient { gateway, runtime: Handle::current(), disk },
-        directory.to_owned(),
-        log.clone(),
-    );
+    let asker = CoreClient { gateway, runtime: Handle::current(), disk };
+    let directory = directory.to_owned();
+    let failed = log.clone();
     if let Err(error) = spawn("archive orders", move || take_turns(&asker, &directory, &log)) {
         warn!(failed, "this node can't write to an archive"; "why" => %error);
     }
@@ -113,10 +111,12 @@ fn take_turns(asker: &CoreClient, directory: &Path, log: &Logger) {
         .ok()
         .and_then(|text| text.trim().parse().ok())
         .unwrap_or(0);
-    let (mut term, mut reported) = (None::<Arc<ArchiverAssignment>>, None);
+    let mut term = None::<Arc<ArchiverAssignment>>;
+    let mut reported = None;
     let mut former_term: Option<Arc<ArchiverAssignment>> = None;
     let (mut on_disk, mut stored) = ArchiveReportFile::read(directory);
-    let (mut mount, mut believed_time) = (MountCheck::default(), TrustedTimeStore::open(directory));
+    let mut mount = MountCheck::default();
+    let mut believed_time = TrustedTimeStore::open(directory);
     let mut generation = 0;
     while !asker.gateway.is_closed() {
         let present = term.as_ref().map(|term| term.health.report());
@@ -136,14 +136,15 @@ fn take_turns(asker: &CoreClient, directory: &Path, log: &Logger) {
             sleep(IDLE_TURN_EVERY);
             continue;
         };
-        (reported, stored) = (present, None);
+        reported = present;
+        stored = None;
         if orders.backup_wall_us > backup_wall_us {
             backup_wall_us = orders.backup_wall_us;
             // A failed write is tolerable: the other nodes also remember the time of the backup.
             let _ = std::fs::write(&backup_file, format!("{backup_wall_us}\n"));
         }
-        let (known, pause) =
-            (orders.known.take(), if orders.url.is_empty() { IDLE_TURN_EVERY } else { TURN_EVERY });
+        let known = orders.known.take();
+        let pause = if orders.url.is_empty() { IDLE_TURN_EVERY } else { TURN_EVERY };
         let time = orders.time.take().unwrap_or_default();
         orders.backup_wall_us = 0;
         let previous = std::mem::replace(&mut generation, std::mem::take(&mut orders.generation));

@@ -26,7 +26,8 @@ impl CoreClient {
     pub fn ask(&self, verb: Verb) -> Result<AdminReply, ReplicaError> {
         let request = AdminRequest { verb: Some(verb), ..AdminRequest::default() };
         // The runtime may shut down while this waits.
-        let (gateway, (answer, answered)) = (self.gateway.clone(), std::sync::mpsc::channel());
+        let gateway = self.gateway.clone();
+        let (answer, answered) = std::sync::mpsc::channel();
         self.runtime.spawn(async move { answer.send(gateway.ask_core(request).await) });
         match answered.recv() {
             Ok(reply) if reply.outcome() == Outcome::Done => Ok(reply),
@@ -62,7 +63,8 @@ impl CommittedDataFiles {
         let reply = asker.ask(Verb::ListFiles(ListFiles::default()))?;
         let provenance = Provenance::from(reply.provenance.unwrap_or_default());
         let disk = &asker.disk;
-        let (names, mut all) = (disk.list()?, Vec::new());
+        let names = disk.list()?;
+        let mut all = Vec::new();
         let current = reply.files.first().cloned().unwrap_or_default();
         // The core looks for older files only now and then.
         let bases = provenance
@@ -71,7 +73,8 @@ impl CommittedDataFiles {
             .rev()
             .skip_while(|base| base.generation.0 != u64::from(current.id));
         for (nth, base) in bases.enumerate() {
-            let (generation, base_hash) = (base.generation, base.base_hash);
+            let generation = base.generation;
+            let base_hash = base.base_hash;
             let open = |name: &String| {
                 let file =
                     (generation_of(name) == Some(generation)).then(|| disk.open(name).ok())??;

@@ -45,7 +45,8 @@ pub(in crate::node) fn start(
     if hooks.is_empty() {
         return;
     }
-    let (stop, log) = (stop.clone(), log.clone());
+    let stop = stop.clone();
+    let log = log.clone();
     // Decisions from before this time cause no events. The time is read here, because the thread may start late.
     let clock = Clock::start();
     let events = EventDetector::new(clock.now());
@@ -136,7 +137,8 @@ async fn deliver(hook: &Hook, event: &Event, log: &Logger) -> NoteHook {
         code.unwrap_or_default(),
         event.state
     );
-    let (mut attempt, mut retry) = (1, RETRY);
+    let mut attempt = 1;
+    let mut retry = RETRY;
     loop {
         let mut output = Vec::new();
         let Err(why) = attempt::run(hook, event, &mut output).await else {
@@ -152,7 +154,8 @@ async fn deliver(hook: &Hook, event: &Event, log: &Logger) -> NoteHook {
         }
         let asked = if let AttemptError::Status(_, pause) = why { pause } else { Duration::ZERO };
         sleep(retry.pause.max(asked)).await;
-        (attempt, retry) = (attempt + 1, retry.doubled());
+        attempt = attempt + 1;
+        retry = retry.doubled();
     }
 }
 

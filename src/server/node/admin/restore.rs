@@ -51,14 +51,12 @@ impl RestoreHandler {
                 plans.remove(0);
             }
             plans.push((asked.plan, None));
-            let (handler, asker) = (
-                self.clone(),
-                CoreClient {
-                    gateway: gateway.clone(),
-                    runtime: Handle::current(),
-                    disk: self.disk.clone(),
-                },
-            );
+            let handler = self.clone();
+            let asker = CoreClient {
+                gateway: gateway.clone(),
+                runtime: Handle::current(),
+                disk: self.disk.clone(),
+            };
             tokio::task::spawn_blocking(move || {
                 let reply = match plan::make(asked.state, &asker) {
                     Ok(plan) => data_reply(0, &plan),

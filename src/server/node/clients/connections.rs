@@ -354,7 +354,8 @@ async fn converse(
         ..SendBacklogMeter::default()
     });
     let stream = Arc::new(stream);
-    let (source, unread) = (port.to_core.number(), Arc::new(AtomicBool::new(false)));
+    let source = port.to_core.number();
+    let unread = Arc::new(AtomicBool::new(false));
     let finished = Arc::new(AtomicBool::new(false));
     let client = ClientConnectionHandle {
         listener,

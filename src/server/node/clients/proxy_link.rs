@@ -101,11 +101,13 @@ impl ProxyLinks {
         let (stream, records) = socket.into_reader(&mut begun)?;
         let other = stream.peer_addr()?.ip();
         let is_local = other.is_loopback() || other == stream.local_addr()?.ip();
-        let ((unsent, queued), (end, mut ended)) = (unbounded_channel(), unbounded_channel());
-        let (stream, records) =
-            (ClientSocket::of(AcceptedStream::Tcp(stream))?, records.map(Mutex::new));
-        let (unsent, unsent_bytes, sends_busy) =
-            (Mutex::new(unsent), AtomicUsize::new(0), watch::Sender::new(false));
+        let (unsent, queued) = unbounded_channel();
+        let (end, mut ended) = unbounded_channel();
+        let stream = ClientSocket::of(AcceptedStream::Tcp(stream))?;
+        let records = records.map(Mutex::new);
+        let unsent = Mutex::new(unsent);
+        let unsent_bytes = AtomicUsize::new(0);
+        let sends_busy = watch::Sender::new(false);
         let link = Arc::new(Link { stream, records, unsent_bytes, unsent, sends_busy, end });
         let id = LinkId(1 + self.made.fetch_add(1, Ordering::Relaxed));
         lock(&self.open).insert(id, link.clone());
@@ -120,7 +122,8 @@ impl ProxyLinks {
     }
 
     async fn report_busy_core(&self, link: &Link) -> io::Result<()> {
-        let (mut busy, mut sends_busy) = (BytesMut::new(), link.sends_busy.subscribe());
+        let mut busy = BytesMut::new();
+        let mut sends_busy = link.sends_busy.subscribe();
         frame::encode(&LinkMessage { incarnation: 0, kind: Some(Kind::Busy(Busy {})) }, &mut busy);
         let busy = busy.freeze();
         while sends_busy.wait_for(|sends| *sends).await.is_ok() {
@@ -236,7 +239,9 @@ struct ReadHalf {
 impl ReadHalf {
     fn read(&mut self, buf: &mut [u8], out: &mut Vec<Input>) -> Result<Option<usize>, FrameError> {
         let read = reactor::read(self.fd(), buf)?;
-        let (bytes, link, before) = (&buf[..read.unwrap_or(0)], self.id, out.len());
+        let bytes = &buf[..read.unwrap_or(0)];
+        let link = self.id;
+        let before = out.len();
         match &self.link.records {
             None => self.begun.extend_from_slice(bytes),
             Some(records) => lock(records).open(bytes, &mut self.begun)?,

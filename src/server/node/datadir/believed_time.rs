@@ -56,7 +56,8 @@ impl TrustedTimeStore {
         let so_far_us =
             self.doubted_us.unwrap_or(0) + passed.unwrap_or_default().as_micros() as u64;
         let doubted_us = if has_doubt { so_far_us } else { 0 };
-        (self.doubted_us, self.written) = (Some(doubted_us), Some((now, has_doubt)));
+        self.doubted_us = Some(doubted_us);
+        self.written = Some((now, has_doubt));
         let text = if has_doubt && doubted_us < SETTLED_US {
             // The next start adds its grace period, which must not accumulate over many restarts.
             format!("{} {doubted_us}\n", time.ages_wall_us.saturating_sub(START_GRACE_US))

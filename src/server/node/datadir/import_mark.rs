@@ -166,7 +166,8 @@ struct ParsedImportMarker {
 /// The marker files in a directory.
 fn marks_in(directory: &Path) -> impl Iterator<Item = ParsedImportMarker> {
     fs::read_dir(directory).into_iter().flatten().flatten().filter_map(|entry| {
-        let (path, name) = (entry.path(), entry.file_name().into_string().ok()?);
+        let path = entry.path();
+        let name = entry.file_name().into_string().ok()?;
         let (file, _) = name.rsplit_once(SUFFIX).filter(|(_, hash)| hash.len() == 8)?;
         let text = fs::read_to_string(&path).ok()?;
         Some(ParsedImportMarker { imported: path.with_file_name(file), path, text })
@@ -185,7 +186,8 @@ pub fn directories_marked_in(directory: &Path) -> Vec<PathBuf> {
 
 /// The imports of this file into any directory, also through a link, or before the file was renamed.
 pub fn earlier_imports(file: &Path) -> Vec<EarlierImport> {
-    let (version, mut names) = (version(file), vec![absolute(file)]);
+    let version = version(file);
+    let mut names = vec![absolute(file)];
     // The target of a link may be gone.
     let target = fs::read_link(file).map(|target| names[0].with_file_name("").join(target));
     names.extend(file.canonicalize().or(target));

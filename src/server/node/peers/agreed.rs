@@ -46,10 +46,12 @@ pub fn differences(ours: &[String], theirs: &[String], (here, there): (&str, &st
     if theirs.is_empty() {
         return String::new();
     }
-    let (ours, theirs) = (split(ours), split(theirs));
+    let ours = split(ours);
+    let theirs = split(theirs);
     let keys: std::collections::BTreeSet<&String> = ours.keys().chain(theirs.keys()).collect();
     let told = keys.into_iter().filter_map(|key| {
-        let (our, their) = (ours.get(key)?, theirs.get(key)?);
+        let our = ours.get(key)?;
+        let their = theirs.get(key)?;
         (our != their).then(|| format!("{key} is {our} on {here} and {their} on {there}"))
     });
     told.collect::<Vec<String>>().join("; ")

@@ -70,7 +70,8 @@ pub fn bind(config: &Config, log: &Logger) -> Result<Option<HostListener>, BindE
     let as_ = UnixSocketPermissions { umask: Some(umask), ..UnixSocketPermissions::default() };
     let name = path.display().to_string();
     let failed = |source| BindError::Socket { key: KEY, name: name.clone(), source };
-    let (mut sockets, mut file) = (Vec::new(), None);
+    let mut sockets = Vec::new();
+    let mut file = None;
     match unix_socket::listen(&path, &as_) {
         Ok((listener, made)) => {
             info!(log, "listening for ctl on this host"; "listener" => &name);
@@ -108,7 +109,9 @@ pub async fn accept(port: Arc<PeerPortContext>, listener: HostListener) {
         };
         match accepted {
             Ok(stream) => {
-                let (port, rules, place) = (port.clone(), rules.clone(), places.take().await.0);
+                let port = port.clone();
+                let rules = rules.clone();
+                let place = places.take().await.0;
                 connections.spawn(async move {
                     let ended = tokio::select! {
                         ended = converse(&port, stream, &rules, place) => ended,
@@ -207,7 +210,8 @@ pub(super) async fn identify_on_loopback(
         _ if hello.proxy => Role::Operator,
         _ => Role::Viewer,
     };
-    let (rules, cluster) = (rules.clone(), cluster.to_owned());
+    let rules = rules.clone();
+    let cluster = cluster.to_owned();
     let found = tokio::task::spawn_blocking(move || {
         let uid = loopback_user::uid(ends.0, ends.1).ok_or(AccessError::NoUser)?;
         let user = identify(uid, &rules, &cluster)?;
@@ -229,7 +233,8 @@ fn identify(user: u32, rules: &CtlSocketConfig, cluster: &str) -> Result<Identit
     } else {
         known.and_then(|account| of_groups(&account, rules))
     };
-    let (cluster, at) = (cluster.to_owned(), format!("{name}@{}", HostSystemFiles::name()));
+    let cluster = cluster.to_owned();
+    let at = format!("{name}@{}", HostSystemFiles::name());
     role.map(|role| Identity { cluster, role, name: at }).ok_or(AccessError::NoRole(name))
 }
 

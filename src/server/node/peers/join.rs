@@ -140,7 +140,8 @@ pub async fn complete(
 fn announce(disk: &dyn Disk, name: &str, new: [u8; 16]) -> Result<[u8; 16], DiskError> {
     let mut uuid = new;
     if disk.exists(ANNOUNCED)? {
-        let (file, mut bytes) = (disk.open(ANNOUNCED)?, vec![0; new.len() + name.len()]);
+        let file = disk.open(ANNOUNCED)?;
+        let mut bytes = vec![0; new.len() + name.len()];
         if file.len()? == bytes.len() as u64 {
             file.read_at(0, &mut bytes)?;
             uuid = bytes
@@ -173,7 +174,9 @@ async fn wait_for_members(
     guard: &TransportSecurity,
     log: &Logger,
 ) -> Result<Vec<control::Member>, IdentityError> {
-    let (me, mut members, mut logged) = (newcomer(config, disk)?, former.to_vec(), String::new());
+    let me = newcomer(config, disk)?;
+    let mut members = former.to_vec();
+    let mut logged = String::new();
     loop {
         // The Raft leader must hear of this node, whichever member that is.
         let known = members.iter().map(|member| &member.peer);
@@ -250,13 +253,15 @@ async fn ask_all(
     for address in
         addresses.filter(|address| **address != me.member.peer).cloned().collect::<BTreeSet<_>>()
     {
-        let (me, guard) = (me.clone(), guard.clone());
+        let me = me.clone();
+        let guard = guard.clone();
         asked.spawn(async move {
             let answer = timeout(ANSWER_WITHIN, ask(&address, &me, &guard)).await;
             (answer.unwrap_or(Err(MemberQueryError::Silent)), address)
         });
     }
-    let (mut answers, mut failures) = (Vec::new(), Vec::new());
+    let mut answers = Vec::new();
+    let mut failures = Vec::new();
     for (answer, address) in asked.join_all().await {
         match answer {
             Ok(hello) => answers.push(hello),

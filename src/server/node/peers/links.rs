@@ -192,7 +192,8 @@ impl InboundPeerNotifier {
 impl Links {
     /// Creates no links until the first `connect`. The core requests that at its start, when it knows who has moved.
     pub fn new(wiring: SharedLinkContext) -> Links {
-        let (links, tasks) = (BTreeMap::new(), JoinSet::new());
+        let links = BTreeMap::new();
+        let tasks = JoinSet::new();
         Links { links, bells: InboundPeerNotifier::default(), wiring, tasks }
     }
 
@@ -261,7 +262,9 @@ impl Links {
                 turned_away: None,
             };
             self.tasks.spawn_on(dialler.run(), runtime);
-            let (round, round_era, limits) = (BytesMut::new(), 0, limits.clone());
+            let round = BytesMut::new();
+            let round_era = 0;
+            let limits = limits.clone();
             LinkSender { queue, gate, peer: peer.id, lane, limits, round, round_era }
         });
         lock(&self.bells.0).insert(peer.id, gates[Lane::Control as usize].clone());

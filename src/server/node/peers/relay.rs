@@ -69,6 +69,7 @@ pub(super) fn relayed_user(
     let is_it =
         |id| port.me.check_certificate(shown, &port.book.certified_name(id, &shown.name)).is_ok();
     port.book.members().into_iter().find(|member| is_it(member.id))?;
-    let (role, name) = (Role::from_str(&user.role, false).ok()?, printable(&user.name));
+    let role = Role::from_str(&user.role, false).ok()?;
+    let name = printable(&user.name);
     Some(Principal::User(Identity { cluster: shown.cluster.clone(), role, name }, user.uid))
 }

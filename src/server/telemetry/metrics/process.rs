@@ -16,7 +16,8 @@ pub(crate) fn put(started_wall_us: u64, out: &mut Exposition) {
         "packmaster_build_info",
         "The version and the build of packmaster; the value is always 1.",
     );
-    let (version, arch) = (env!("CARGO_PKG_VERSION"), std::env::consts::ARCH);
+    let version = env!("CARGO_PKG_VERSION");
+    let arch = std::env::consts::ARCH;
     out.sample(&[("version", version), ("profile", BUILD_PROFILE), ("arch", arch)], 1.0);
 
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();

@@ -151,7 +151,8 @@ fn span(
         Some(seq) => ("packmaster.seq", seq.to_string()),
         None => ("packmaster.outcome", "conflict".to_owned()),
     };
-    let (trace, wall_us) = (u128::from_be_bytes(id.0), (from.wall_us, until.wall_us));
+    let trace = u128::from_be_bytes(id.0);
+    let wall_us = (from.wall_us, until.wall_us);
     traces.put(Span {
         trace,
         name,

@@ -62,7 +62,8 @@ pub fn section(page: &StatusPageContent, events: &[Event]) -> Markup {
 
 fn rate(axis: &TimeAxis<'_>) -> Markup {
     let rates = || axis.points.iter().filter_map(Sample::commits_per_s);
-    let (newest, most) = (rates().next_back().unwrap_or(0.0), rates().fold(0.0, f64::max));
+    let newest = rates().next_back().unwrap_or(0.0);
+    let most = rates().fold(0.0, f64::max);
     let label = format!("Commits a second over time, at most {most:.1}");
     html! {
         div.title {
@@ -148,7 +149,8 @@ impl<'a> TimeAxis<'a> {
     fn curve(&self, (class, value): Curve, scale: VerticalScale) -> Markup {
         let known =
             Vec::from_iter(self.points.iter().filter_map(|point| Some((point, value(point)?))));
-        let (mut line, mut area) = (String::new(), String::new());
+        let mut line = String::new();
+        let mut area = String::new();
         for run in known.chunk_by(|(a, _), (b, _)| self.are_adjacent(a, b)) {
             let x = |point: &Sample| 1000.0 * self.x(point.wall_us);
             let pairs = run.iter().map(|(point, value)| {

@@ -81,7 +81,8 @@ fn acknowledged_seq(
     let mut voters: Vec<_> = of_master.nodes.iter().filter(|row| row.raft_voter).collect();
     // A dead host costs a timeout, so the voters that answer the master are asked first.
     voters.sort_by_key(|voter| (voter.name != *master, !voter.answering));
-    let (mut agreeing, mut causes) = (0, Vec::new());
+    let mut agreeing = 0;
+    let mut causes = Vec::new();
     for voter in &voters {
         let name = &voter.name;
         let theirs = if name == master {

@@ -86,7 +86,8 @@ pub(super) fn unit(home: &EnrolmentDirectory) -> Result<SystemdUnit> {
     if let Some(unit) = SystemdUnit::of(home) {
         return Ok(unit);
     }
-    let (usual, role) = (usual_name(home)?, home.identity()?.role);
+    let usual = usual_name(home)?;
+    let role = home.identity()?.role;
     if let Some((name, file)) = packaged_drop_in(role).filter(|(_, file)| !file.exists()) {
         return Ok(SystemdUnit { name, file, user: None, home: home.clone() });
     }

@@ -86,7 +86,8 @@ pub(super) struct SystemdUnitSpec {
 
 impl SystemdUnitSpec {
     pub fn new(unit: SystemdUnit, user: ServiceUser) -> Result<SystemdUnitSpec> {
-        let (home, program) = (unit.home.clone(), std::env::current_exe()?);
+        let home = unit.home.clone();
+        let program = std::env::current_exe()?;
         let mut plan = SystemdUnitSpec {
             readable: BTreeSet::from_iter(environment::named_files(&environment::file(&unit))),
             writable: BTreeSet::from([home.path().to_owned()]),
@@ -139,7 +140,9 @@ impl SystemdUnitSpec {
         self.writable
             .extend(SERVICE_MOUNTS.map(PathBuf::from).into_iter().chain(archive_directory(home)));
         let peer = config.me().peer.clone();
-        (config.members, config.join, config.import) = (Vec::new(), None, None);
+        config.members = Vec::new();
+        config.join = None;
+        config.import = None;
         self.settings = format!("{config:?} {peer} {:?}", home.note()?.pack_bytes);
         Ok(())
     }
@@ -169,9 +172,12 @@ impl SystemdUnitSpec {
 
     /// The whole unit, or the drop-in that adapts the packaged one.
     pub fn text(&self) -> Result<String> {
-        let (unit, role) = (&self.unit, self.role.name());
-        let (program, config) = (plain(&self.program)?, plain(&unit.home.configuration())?);
-        let (directory, variables) = (plain(unit.home.path())?, plain(&environment::file(unit))?);
+        let unit = &self.unit;
+        let role = self.role.name();
+        let program = plain(&self.program)?;
+        let config = plain(&unit.home.configuration())?;
+        let directory = plain(unit.home.path())?;
+        let variables = plain(&environment::file(unit))?;
         let mut text = format!(
             "# Written by `packmaster service`, which overwrites it. Change it with `systemctl edit`.\n\
              [Unit]\nDescription=packmaster {role} {}\nRequiresMountsFor=\"{directory}\"\n",

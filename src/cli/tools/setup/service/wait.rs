@@ -39,8 +39,11 @@ fn stage(unit: &SystemdUnit, state: &UnitState) -> Option<String> {
 
 /// Waits until the service is ready. Without `needs_cluster`, it is enough that the process has started.
 pub(super) fn until_ready(unit: &SystemdUnit, needs_cluster: bool) -> Result<()> {
-    let (spinner, began) = (ProgressBar::new_spinner(), Instant::now());
-    let (mut last, mut since, mut first) = (String::new(), began, None);
+    let spinner = ProgressBar::new_spinner();
+    let began = Instant::now();
+    let mut last = String::new();
+    let mut since = began;
+    let mut first = None;
     let problem = loop {
         let state = unit.state()?;
         let restarts = *first.get_or_insert(state.restarts);
@@ -57,7 +60,8 @@ pub(super) fn until_ready(unit: &SystemdUnit, needs_cluster: bool) -> Result<()>
         };
         if stage != last {
             spinner.set_message(printable(&stage));
-            (last, since) = (stage, Instant::now());
+            last = stage;
+            since = Instant::now();
         }
         if StatusKind::of(&last) == StatusKind::CannotJoin && since.elapsed() > REFUSED_MAX {
             break last;

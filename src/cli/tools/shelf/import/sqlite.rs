@@ -82,7 +82,8 @@ pub(super) fn read(
 }
 
 fn version(path: &Path) -> Result<SqliteFileFingerprint> {
-    let (mut file, mut header) = (File::open(path)?, [0; HEADER_LEN]);
+    let mut file = File::open(path)?;
+    let mut header = [0; HEADER_LEN];
     file.read_exact(&mut header).context("it is not an SQLite database")?;
     let meta = fs::metadata(path)?;
     Ok(SqliteFileFingerprint {
@@ -99,7 +100,8 @@ fn journal(path: &Path) -> PathBuf {
 /// Whether the file may contain a part of a transaction. SQLite leaves the journal's first byte zero until it
 /// begins to write to the file.
 fn is_being_written(path: &Path) -> Result<bool> {
-    let (journal, mut first) = (journal(path), [0]);
+    let journal = journal(path);
+    let mut first = [0];
     match File::open(&journal).and_then(|mut file| file.read(&mut first)) {
         Ok(_) => Ok(first != [0]),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
@@ -126,12 +128,16 @@ fn read_objects(
         .prepare("SELECT id, data, refs FROM objects")
         .context("it is an SQLite database, but not a Durus storage")?;
     let mut rows = objects.query([])?;
-    let (mut record, mut count) = (Vec::new(), 0);
+    let mut record = Vec::new();
+    let mut count = 0;
     while let Some(row) = rows.next()? {
         // Python 2 stored text where Python 3 stores bytes.
         let bytes = |column| row.get_ref(column)?.as_bytes_or_null().map_err(rusqlite::Error::from);
-        let (oid, data, refs) = (row.get::<_, i64>(0)? as u64, bytes(1)?, bytes(2)?);
-        let (data, refs) = (data.unwrap_or_default(), refs.unwrap_or_default());
+        let oid = row.get::<_, i64>(0)? as u64;
+        let data = bytes(1)?;
+        let refs = bytes(2)?;
+        let data = data.unwrap_or_default();
+        let refs = refs.unwrap_or_default();
         record.clear();
         record.extend_from_slice(&oid.to_be_bytes());
         record.extend_from_slice(&u32::try_from(data.len())?.to_be_bytes());

@@ -93,7 +93,8 @@ fn ask_promote(
 ) -> Result<String, Refusal> {
     let target = member_named(&promote.node, cx)?.id;
     may_promote(&consensus::view(own, cx), target, promote.force)?;
-    let (epoch, present) = (Epoch(seen.epoch), cx.control.epoch());
+    let epoch = Epoch(seen.epoch);
+    let present = cx.control.epoch();
     if epoch != present && !mutant!(LatePromoteTaken) {
         return Err(format!(
             "the request was made in epoch {epoch}, and now it is epoch {present}: see `packmaster ctl status` for the \
@@ -165,7 +166,8 @@ fn ask_pack(
                     again".into());
             }
             let current = cx.control.generation().ok_or("there is no generation yet")?;
-            let (pack, generation) = (seen.pack, current.number.next().0);
+            let pack = seen.pack;
+            let generation = current.number.next().0;
             let why = "asked for".to_string();
             Ok(AdminRequestPlan::For(CommandKind::PackCancel(PackCancel {
                 pack,

@@ -26,7 +26,8 @@ pub(super) fn answer_here(request: &AdminRequest, own: &Beat, cx: &Context) -> O
             Some(history_reply(request.id, &cx.setup.cluster, &state, history.number))
         }
         Some(Verb::ConfigShow(_)) => {
-            let (cluster, keep) = (&cx.setup.cluster, cx.setup.keep_generations);
+            let cluster = &cx.setup.cluster;
+            let keep = cx.setup.keep_generations;
             Some(data_reply(request.id, &config::show(cluster, &cx.control.message(), keep)))
         }
         Some(Verb::Generations(_)) => {

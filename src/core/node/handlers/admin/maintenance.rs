@@ -27,7 +27,8 @@ pub(super) fn ask_pause(
         ms => cx.now.wall_us.saturating_add(ms.saturating_mul(1000)),
     };
     let pause = Pause { paused: set.paused, asked_by, after: seen.pause_changed, until_wall_us };
-    let (wanted, maintenance) = (set.paused.then_some(until_wall_us), cx.control.maintenance());
+    let wanted = set.paused.then_some(until_wall_us);
+    let maintenance = cx.control.maintenance();
     if !set.node.is_empty() {
         let node = member_named(&set.node, cx)?.id.0;
         let state = if set.paused { "paused" } else { "resumed" };
@@ -60,7 +61,8 @@ pub(super) fn ask_drain(
     own: &Beat,
     cx: &Context,
 ) -> Result<AdminRequestPlan, Rejection> {
-    let (node, drained) = (member_named(&drain.node, cx)?.id, !drain.undo);
+    let node = member_named(&drain.node, cx)?.id;
+    let drained = !drain.undo;
     if drained == cx.control.maintenance().is_drained(node) {
         let state = if drained { "drained" } else { "in service" };
         return Ok(AdminRequestPlan::Already(format!("{} is {state} already", drain.node)));
@@ -68,7 +70,8 @@ pub(super) fn ask_drain(
     if drained {
         may_drain(&consensus::view(own, cx), node).map_err(Rejection::by_election)?;
     }
-    let (reason, after) = (drain.reason, seen.pause_changed);
+    let reason = drain.reason;
+    let after = seen.pause_changed;
     Ok(AdminRequestPlan::For(Kind::NodeDrain(NodeDrain {
         node: node.0,
         drained,
@@ -94,14 +97,16 @@ pub(super) fn ask_schedule(
         );
     }
     if at_wall_us != 0 && cx.now.wall_us.saturating_sub(at_wall_us) > PASSED_US_MAX {
-        let (at, now) = (clock_time(at_wall_us), clock_time(cx.now.wall_us));
+        let at = clock_time(at_wall_us);
+        let now = clock_time(cx.now.wall_us);
         return Err(format!(
             "{at} has passed: it is {now} on {}. Give a later time",
             cx.setup.me.name
         )
         .into());
     }
-    let (target, after) = (if cancel { 0 } else { id }, seen.pause_changed);
+    let target = if cancel { 0 } else { id };
+    let after = seen.pause_changed;
     let kind =
         Kind::PromoteSchedule(PromoteSchedule { target, at_wall_us, asked_by, reason, after });
     if dry_run {
@@ -143,7 +148,8 @@ pub(super) fn scheduled(schedule: &PromoteSchedule, cx: &Context) -> String {
     if schedule.target == 0 {
         return "the scheduled promote is cancelled".into();
     }
-    let (name, when) = (cx.control.name_of(NodeId(schedule.target)), when(schedule.at_wall_us));
+    let name = cx.control.name_of(NodeId(schedule.target));
+    let when = when(schedule.at_wall_us);
     format!("{name} takes over {when}; `packmaster ctl promote {name} --cancel` prevents that")
 }
 

@@ -27,7 +27,8 @@ pub(super) fn ask_replace_disk(
     cx: &Context,
 ) -> Result<AdminRequestPlan, Rejection> {
     let member = member_named(&replace.node, cx)?;
-    let (name, id) = (&member.name, member.id);
+    let name = &member.name;
+    let id = member.id;
     let (Some(was), Some(disk)) = (member.disk_uuid, members::other_disk(id, cx)) else {
         // A new process accepts connections before its first heartbeat has shown its disk.
         let runs =
@@ -73,8 +74,10 @@ pub(super) fn ask_replace_disk(
             behind.join(" and ")
         )));
     }
-    let (was, disk_uuid) = (was.to_vec().into(), disk.uuid.to_vec().into());
-    let (node, reason) = (id.0, replace.reason.clone());
+    let was = was.to_vec().into();
+    let disk_uuid = disk.uuid.to_vec().into();
+    let node = id.0;
+    let reason = replace.reason.clone();
     let replaced = DiskReplaced { node, was, disk_uuid, asked_by, reason };
     let kind = CommandKind::DiskReplaced(replaced);
     if replace.dry_run {
@@ -101,8 +104,9 @@ pub(super) fn ask_accept_loss(
     own: &Beat,
     cx: &Context,
 ) -> Result<AdminRequestPlan, Refusal> {
-    let (name, id, view) =
-        (&promote.node, member_named(&promote.node, cx)?.id, consensus::view(own, cx));
+    let name = &promote.node;
+    let id = member_named(&promote.node, cx)?.id;
+    let view = consensus::view(own, cx);
     let sound =
         |id: NodeId| view.beat(id).filter(|beat| view.is_alive(id) && beat.quarantined.is_none());
     if let Some(voter) = cx.control.voters().into_iter().find(|id| sound(*id).is_some()) {
@@ -151,7 +155,8 @@ pub(super) fn ask_accept_loss(
             cx.control.name_of(silent)
         ).into());
     }
-    let (after, reason) = (seen.members_changed, promote.reason.clone());
+    let after = seen.members_changed;
+    let reason = promote.reason.clone();
     let kind = CommandKind::LossAccepted(LossAccepted {
         node: id.0,
         boot: beat.boot,
@@ -199,10 +204,11 @@ pub(super) fn ask_add_member(
     }
     let role = if add.role.is_empty() { &member.role } else { &add.role };
     let id = if member.id < PROVISIONAL_ID_MIN { member.id } else { cx.control.last_node().0 + 1 };
-    let (member, after) =
-        (MemberMessage { id, role: role.into(), ..member.clone() }, seen.members_changed);
+    let member = MemberMessage { id, role: role.into(), ..member.clone() };
+    let after = seen.members_changed;
     let peer = member.peer.clone();
-    let (member, reason) = (Some(member), add.reason.clone());
+    let member = Some(member);
+    let reason = add.reason.clone();
     let kind = CommandKind::MemberAdded(MemberAdded { member, asked_by, after, reason });
     if add.dry_run {
         try_change(kind, format!("{name} at {peer} would join as a {role}"), seen, cx)
@@ -219,7 +225,8 @@ pub(super) fn ask_remove_member(
     cx: &Context,
 ) -> Result<AdminRequestPlan, Rejection> {
     let member = member_named(&remove.node, cx)?;
-    let (name, id) = (&member.name, member.id);
+    let name = &member.name;
+    let id = member.id;
     if !remove.force {
         survives_without(id, name, own, cx)?;
     }
@@ -227,7 +234,9 @@ pub(super) fn ask_remove_member(
     if !remove.dry_run && !is_given_up {
         keeps_ca_key(id, name, cx)?;
     }
-    let (node, after, reason) = (id.0, seen.members_changed, remove.reason.clone());
+    let node = id.0;
+    let after = seen.members_changed;
+    let reason = remove.reason.clone();
     let kind = CommandKind::MemberLeaves(MemberLeaves { node, asked_by, after, reason });
     if remove.dry_run {
         try_change(kind, format!("{name} would leave the cluster, and then stop"), seen, cx)
@@ -263,7 +272,8 @@ pub(super) fn ask_set_member(
     cx: &Context,
 ) -> Result<AdminRequestPlan, Rejection> {
     let member = member_named(&set.node, cx)?;
-    let (name, id) = (&member.name, member.id);
+    let name = &member.name;
+    let id = member.id;
     let change = set.change.clone().unwrap_or_default();
     if change == MemberChange::default() {
         return Err(format!("no change was specified for {name}: {CAN_BE_SET}").into());
@@ -301,7 +311,9 @@ pub(super) fn ask_set_member(
         )
         .into());
     }
-    let (node, after, reason) = (id.0, seen.members_changed, set.reason.clone());
+    let node = id.0;
+    let after = seen.members_changed;
+    let reason = set.reason.clone();
     let set_to = MemberSet { node, asked_by, after, reason, change: Some(change) };
     let kind = CommandKind::MemberSet(set_to);
     if set.dry_run {
@@ -342,7 +354,8 @@ fn survives_without(id: NodeId, name: &str, own: &Beat, cx: &Context) -> Result<
         Some(_) if state.is_open() => ("now", &in_step),
         _ => ("once its voters are in sync,", &votes),
     };
-    let (now, then) = (survives(None, works), survives(Some(id), works));
+    let now = survives(None, works);
+    let then = survives(Some(id), works);
     // `Some(n)`: the cluster survives n failures. None: it takes no commits even without a failure.
     if then < now && then < Some(1) {
         let told = |failures: Option<usize>| match failures {
@@ -364,7 +377,8 @@ fn survives_without(id: NodeId, name: &str, own: &Beat, cx: &Context) -> Result<
 /// Whether a member that answers has not reached its role yet, or is a voter that is not in sync. Also true whenever no
 /// master is serving.
 fn is_changing(own: &Beat, cx: &Context) -> bool {
-    let (view, state) = (consensus::view(own, cx), &cx.control);
+    let view = consensus::view(own, cx);
+    let state = &cx.control;
     let has_its_role = |member: &Member, beat: &Beat| {
         let has_data = state.voters().contains(&member.id) && (beat.in_step || beat.open);
         let counts = beat.takes_part && state.raft_voters().contains(&member.id);

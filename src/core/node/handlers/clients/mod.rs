@@ -34,7 +34,8 @@ pub struct DurusClientHandler {
 
 impl DurusClientHandler {
     pub fn new(setup: &Setup, shelf: &Shelf) -> DurusClientHandler {
-        let (shown, generation) = (shelf.indexed(), shelf.generation());
+        let shown = shelf.indexed();
+        let generation = shelf.generation();
         DurusClientHandler {
             sessions: Sessions::new(setup.limits.clone(), setup.boot, shown, generation),
             serving: false,

@@ -91,8 +91,10 @@ impl DurusClientHandler {
         cx: &mut Context,
         call: impl FnOnce(&mut durus::Sessions, Now, &ShelfView<'_>, &mut Vec<SessionAction>),
     ) {
-        let (shelf, checker) = (cx.file.shelf(), cx.file.checker());
-        let (applied, acknowledged) = (shelf.indexed(), cx.acknowledged.upto());
+        let shelf = cx.file.shelf();
+        let checker = cx.file.checker();
+        let applied = shelf.indexed();
+        let acknowledged = cx.acknowledged.upto();
         let view = ShelfView {
             shelf,
             damage: &cx.damage,
@@ -248,7 +250,8 @@ impl DurusClientHandler {
             return turn_away(input, cx);
         }
         if !self.serving {
-            let (now, before) = (cx.now, cx.out.len());
+            let now = cx.now;
+            let before = cx.out.len();
             match input {
                 Input::ClientClosed { conn } if self.is_holding() => {
                     self.on_client_closed(conn, cx)
@@ -293,9 +296,11 @@ impl DurusClientHandler {
             return;
         }
         self.serving = true;
-        let (shown, generation) = (cx.file.shelf().indexed(), cx.file.generation());
+        let shown = cx.file.shelf().indexed();
+        let generation = cx.file.generation();
         if self.serves_first() {
-            let (limits, boot) = (cx.setup.limits.clone(), cx.setup.boot);
+            let limits = cx.setup.limits.clone();
+            let boot = cx.setup.boot;
             self.sessions = durus::Sessions::new(limits, boot, shown, generation)
                 .telling(cx.setup.invalidations_at_once)
                 .with_large_from(cx.setup.large_commit_bytes);

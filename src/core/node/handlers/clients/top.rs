@@ -139,7 +139,8 @@ impl DurusClientHandler {
 
 fn objects(activity: &ActivityCounters, cx: &Context) -> Vec<TopObject> {
     let ActivityCounters { conflicts, loads, writes, .. } = activity;
-    let (mut listed, mut read_bytes) = (BTreeSet::new(), 0);
+    let mut listed = BTreeSet::new();
+    let mut read_bytes = 0;
     let hot = [conflicts, loads, writes].into_iter().flat_map(|tally| tally.most(ROWS_MAX));
     let described = hot.filter(|oid| listed.insert(*oid)).map(|oid| {
         let record = if read_bytes < READ_BYTES_MAX {

@@ -65,7 +65,8 @@ impl MasterConfirmation {
 
     /// Sends the pending probe or sync if it is due. Returns whether this node's file has all that the master named.
     pub fn poll(&mut self, cx: &mut Context) -> bool {
-        let (id, epoch) = (self.id, self.epoch);
+        let id = self.id;
+        let epoch = self.epoch;
         match self.stage {
             ConfirmationStage::CatchingUp { .. } if mutant!(CopyNotAwaited) => {
                 return true;

@@ -180,11 +180,13 @@ impl GenerationHandler {
 
     /// Asks peers for whatever the fetch needs next. Gives up if no peer has the base.
     pub fn poll_fetch(&mut self, cx: &mut Context) {
-        let (now, me) = (cx.now, cx.setup.id);
+        let now = cx.now;
+        let me = cx.setup.id;
         let master = cx.control.master().map(|(master, _)| master).filter(|id| *id != me);
         let Some(fetch) = &mut self.base_fetch else { return };
         fetch.sources.set_master(master);
-        let (id, generation) = (fetch.id, fetch.record.number.0);
+        let id = fetch.id;
+        let generation = fetch.record.number.0;
         let base_hash = wire::put_chain(fetch.record.base_hash);
         for peer in fetch.sources.probe(now) {
             let base_hash = base_hash.clone();
@@ -431,10 +433,12 @@ impl GenerationHandler {
         if fetching.plan.is_complete() {
             return self.on_base_whole(cx);
         }
-        let (id, generation) = (fetch.id, fetch.record.number.0);
+        let id = fetch.id;
+        let generation = fetch.record.number.0;
         let base_hash = wire::put_chain(fetch.record.base_hash);
         for ask in asked {
-            let (offset, len) = (blocks.offset(ask.block), blocks.len(ask.block) as u32);
+            let offset = blocks.offset(ask.block);
+            let len = blocks.len(ask.block) as u32;
             let base_hash = base_hash.clone();
             cx.send(ask.of, Kind::Fetch(pb::Fetch { id, generation, base_hash, offset, len }));
         }
@@ -462,7 +466,8 @@ impl GenerationHandler {
         self.rebase_stats.took(len);
         let Some(fetch) = &mut self.base_fetch else { return };
         let BaseFetchStage::Fetching(fetching) = &mut fetch.stage else { return };
-        let (sources, plan) = (&mut fetch.sources, &mut fetching.plan);
+        let sources = &mut fetch.sources;
+        let plan = &mut fetching.plan;
         let blocks = &fetching.list.blocks;
         let block = offset / blocks.block_bytes();
         let is_one = blocks.offset(block) == offset && block < blocks.count();
@@ -483,7 +488,8 @@ impl GenerationHandler {
             plan.proved(sources, from, block);
             // Exactly these bytes are verified, and later reads are checked against them (`storage::checked`). If the
             // list is a peer's own, the file is also opened and verified by its seal before anything else reads it.
-            let (file, id) = (fetching.file.clone(), fetch.id);
+            let file = fetching.file.clone();
+            let id = fetch.id;
             let work = DiskTask::Append { file, offset, bytes: data };
             cx.disk(DiskTaskPurpose::BaseBlock { fetch: id, block }, work);
         }
@@ -506,7 +512,8 @@ impl GenerationHandler {
         else {
             return;
         };
-        let (blocks, lister) = (fetching.list.blocks.clone(), fetching.list.from);
+        let blocks = fetching.list.blocks.clone();
+        let lister = fetching.list.from;
         let Some(record) = self.stop_fetching() else { return };
         self.rebase_stats.at("verify", 0, blocks.base_len(), cx.now);
         let base = NewBaseStage::fetched(&record, blocks, lister, cx);
@@ -537,7 +544,8 @@ impl GenerationHandler {
         answer: pb::BlockList,
         cx: &mut Context,
     ) -> HandlerResult {
-        let (now, block_bytes) = (cx.now, cx.setup.block_bytes);
+        let now = cx.now;
+        let block_bytes = cx.setup.block_bytes;
         let Some(fetch) = &mut self.base_fetch else { return Ok(()) };
         let BaseFetchStage::Listing(listing) = &mut fetch.stage else { return Ok(()) };
         if fetch.id != answer.id || listing.asked.is_none_or(|(peer, _)| peer != from) {

@@ -234,7 +234,8 @@ impl GenerationHandler {
                 cx.file.committed_end().1
             }
         };
-        let (generation, name) = (cx.file.generation(), cx.file.shelf().name().to_owned());
+        let generation = cx.file.generation();
+        let name = cx.file.shelf().name().to_owned();
         let mut given = vec![ServedFile { generation, name, len }];
         let older = self.old_files.there().filter(|(its, ..)| *its < generation);
         given.extend(older.map(|(generation, name, len)| ServedFile {

@@ -98,7 +98,8 @@ impl NewBaseStage {
         cut: Seq,
         cx: &mut Context,
     ) -> Option<NewBaseStage> {
-        let (file, shelf) = (source_file(source, cx)?, cx.file.shelf());
+        let file = source_file(source, cx)?;
+        let shelf = cx.file.shelf();
         let state = Chain::from_slice(&source.chain)
             .filter(|_| source.generation != 0)
             .map(|chain| (Seq(source.seq), chain));
@@ -155,7 +156,8 @@ impl NewBaseStage {
                 match verified(result, elected) {
                     Ok(mut shelf) => {
                         let record = elected.expect("only elected generations are fetched");
-                        let (generation, base_hash) = (record.number, record.base_hash);
+                        let generation = record.number;
+                        let base_hash = record.base_hash;
                         let from = partial_name(generation, base_hash);
                         let (task, name) = give_name(from, generation, base_hash, Some(blocks), cx);
                         shelf.set_name(&name);

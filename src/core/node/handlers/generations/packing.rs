@@ -128,7 +128,8 @@ impl PackRun {
     }
 
     fn begin(&mut self, now: Now) {
-        (self.progress, self.began) = (PackJobProgress::default(), now);
+        self.progress = PackJobProgress::default();
+        self.began = now;
     }
 
     pub fn has_job(&self, job: u64) -> bool {

@@ -264,7 +264,8 @@ impl GenerationHandler {
         } else {
             slog::info!(cx.log, "rebasing: fetching what our generation lacks up to the cut";
                 "from_seq" => cx.file.tip().seq.0, "cut" => record.cut_seq.0);
-            let (generation, base_hash) = (cx.file.generation(), cx.file.base_hash());
+            let generation = cx.file.generation();
+            let base_hash = cx.file.base_hash();
             let goal = TailFetchGoal::OldTail { until: record.cut_seq, chain: record.cut_chain };
             self.start_tail_fetch(goal, generation, base_hash, likely_source(cx), cx);
             self.rebase_stats.begin(RebaseMethod::Tail, record.number, cx.now);

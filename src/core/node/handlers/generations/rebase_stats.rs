@@ -107,7 +107,9 @@ impl RebaseStats {
         if run.doing != doing {
             run.samples.clear();
         }
-        (run.doing, run.done, run.total) = (doing, done, total);
+        run.doing = doing;
+        run.done = done;
+        run.total = total;
         run.sample(now);
     }
 

@@ -237,7 +237,9 @@ impl GenerationHandler {
         let tip = cx.file.tip();
         let Some(fetch) = &mut self.tail_fetch else { return };
         let base_hash = wire::put_chain(fetch.base_hash);
-        let (id, source, generation) = (fetch.id, fetch.source, fetch.generation.0);
+        let id = fetch.id;
+        let source = fetch.source;
+        let generation = fetch.generation.0;
         let question = match &mut fetch.stage {
             TailFetchStage::Probing { asked, points } => {
                 *asked = Some(now);
@@ -274,7 +276,8 @@ impl GenerationHandler {
         fetch.failed.push(fetch.source);
         match others.iter().find(|id| !fetch.failed.contains(id)) {
             Some(next) => {
-                (fetch.source, fetch.opening) = (*next, None);
+                fetch.source = *next;
+                fetch.opening = None;
                 fetch.stage = TailFetchStage::Probing { asked: None, points: Vec::new() };
                 self.ask_source(cx);
             }
@@ -331,7 +334,9 @@ impl GenerationHandler {
         }
         let after_ms = asked.map_or(0, |asked| cx.now.since_ms(asked));
         fetch.answered(after_ms, u64::from(cx.setup.fetch_bytes));
-        let (bytes, total, goal) = (reply.data.len() as u64, fetch.file_len, fetch.goal);
+        let bytes = reply.data.len() as u64;
+        let total = fetch.file_len;
+        let goal = fetch.goal;
         cx.file.count_fetched(bytes);
         if let TailFetchGoal::OldTail { .. } = goal {
             self.rebase_stats.took(bytes);
@@ -366,7 +371,8 @@ impl GenerationHandler {
             return Ok(());
         };
         let end = wire::tip("next", Some(next))?;
-        let (generation, base_hash) = (fetch.generation, fetch.base_hash);
+        let generation = fetch.generation;
+        let base_hash = fetch.base_hash;
         let next = TransactionKey { generation, base_hash, prev: point, end };
         let len = next.bytes().filter(|_| end.offset <= fetch.file_len);
         let len = len.ok_or_else(|| format!("node {from} has {end} after {point}"))?;

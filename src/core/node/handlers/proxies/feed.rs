@@ -206,7 +206,8 @@ impl ProxyFeedSender {
 
     /// The next message with changes. None if this node does not know what follows the proxy's position.
     fn next(&mut self, flip: Option<&LastGenerationFlip>, cx: &Context) -> Option<pb::Feed> {
-        let (mut feed, mut end) = (pb::Feed::default(), newest(cx));
+        let mut feed = pb::Feed::default();
+        let mut end = newest(cx);
         if self.generation < cx.file.generation() {
             let flip = flip.filter(|flip| flip.from == self.generation)?;
             end = end.min(flip.at);
@@ -223,15 +224,16 @@ impl ProxyFeedSender {
             let (commit_id, oids) = cx.file.checker().transaction(self.seq.next())?;
             self.seq = self.seq.next();
             count += oids.len();
-            let (commit_id, oids) =
-                (commit_id.0.to_vec().into(), oids.iter().map(|oid| oid.0).collect());
+            let commit_id = commit_id.0.to_vec().into();
+            let oids = oids.iter().map(|oid| oid.0).collect();
             feed.changes.push(pb::Change { seq: self.seq.0, commit_id, oids });
         }
         Some(feed)
     }
 
     fn gap(&mut self, cx: &Context) -> pb::Feed {
-        (self.seq, self.generation) = (newest(cx), cx.file.generation());
+        self.seq = newest(cx);
+        self.generation = cx.file.generation();
         let has_root = cx.file.shelf().contains(Oid::ROOT);
         let proved_from = self.unproved.take().unwrap_or_default().0;
         let gap = pb::Gap { seq: self.seq.0, generation: self.generation.0, has_root, proved_from };
@@ -242,8 +244,8 @@ impl ProxyFeedSender {
         let shelf = cx.file.shelf();
         let at = Some(Seq(load.seq)).filter(|at| shelf.knows_state(*at)).unwrap_or(self.seq);
         let oids = load.oids.iter().copied().map(Oid);
-        let (mut loaded, mut bytes) =
-            (pb::Loaded { id: load.id, seq: at.0, ..Default::default() }, 0);
+        let mut loaded = pb::Loaded { id: load.id, seq: at.0, ..Default::default() };
+        let mut bytes = 0;
         for oid in oids.clone() {
             let found = shelf.load_before(oid, at);
             match found.map_err(|error| cx.damage.unread(shelf.generation(), &error)) {
@@ -274,8 +276,8 @@ impl ProxyFeedSender {
                 Err(ReadError::Failed(why)) => loaded.failed = why,
                 Err(ReadError::NotCached) => {
                     *reads += 1;
-                    let (conn, read) =
-                        (ConnId(FIRST_READ + *reads), shelf.prefetch(&Vec::from_iter(oids), at));
+                    let conn = ConnId(FIRST_READ + *reads);
+                    let read = shelf.prefetch(&Vec::from_iter(oids), at);
                     cx.out.push(Action::Prefetch { conn, read });
                     return self.reading.push((conn, load));
                 }

@@ -175,7 +175,8 @@ impl FollowingProxy {
         }
         said.leaves |= self.proof == PositionVerdict::Lost;
         if let Some(claim) = self.claim.filter(|_| self.proof == PositionVerdict::Pending) {
-            (said.seq, said.generation) = (claim.seq.0, claim.generation.0);
+            said.seq = claim.seq.0;
+            said.generation = claim.generation.0;
         }
         if let Some((_, master)) =
             peers::followed_master(cx).filter(|(epoch, _)| epoch.0 == register.epoch)

@@ -83,7 +83,8 @@ struct ProxyConnection {
 
 impl ConnectedProxies {
     pub fn on_opened(&mut self, link: LinkId, peer: String, cx: &Context) {
-        let (follower, stray) = (None, None);
+        let follower = None;
+        let stray = None;
         let opened = ProxyConnection {
             peer,
             heard: cx.now,
@@ -319,7 +320,8 @@ impl ConnectedProxies {
 }
 
 fn state(serving: bool, counts: bool, cx: &Context) -> NodeState {
-    let (me, master) = (cx.setup.id, peers::followed_master(cx));
+    let me = cx.setup.id;
+    let master = peers::followed_master(cx);
     let voters = cx.control.mastership().map_or(&[][..], |elected| &elected.voters);
     let is_voter = voters.contains(&me) || mutant!(LearnerConfirms);
     NodeState {

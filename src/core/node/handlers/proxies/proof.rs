@@ -49,7 +49,8 @@ impl ProxyClaimedPosition {
 
     /// Checks the position against this node's history. `is_known`: this process has seen the proxy in that history.
     pub fn verify(&self, is_known: bool, cx: &Context) -> PositionVerdict {
-        let (shelf, newest) = (cx.file.shelf(), newest(cx));
+        let shelf = cx.file.shelf();
+        let newest = newest(cx);
         // A generation begins with an election, whose epoch start comes after every position of an earlier generation.
         let lacks_start = self.generation < shelf.generation() && self.seq == newest;
         if self.seq > newest || self.generation > shelf.generation() || lacks_start {

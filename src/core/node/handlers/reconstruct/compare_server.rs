@@ -85,8 +85,8 @@ impl FileReconstructor {
         let mut reply = pb::CompareReply { id, ..Default::default() };
         if let Ok(JobOutcome::Restore(ReconstructOutcome::Compared(found))) = result {
             let block = |(offset, data)| pb::DifferingBlock { offset, data };
-            (reply.upto, reply.blocks) =
-                (found.upto, found.blocks.into_iter().map(block).collect());
+            reply.upto = found.upto;
+            reply.blocks = found.blocks.into_iter().map(block).collect();
         }
         cx.send(to, Kind::CompareReply(reply));
     }

@@ -73,7 +73,8 @@ impl BlockRepair {
         request: pb::RepairRequest,
         cx: &mut Context,
     ) -> HandlerResult {
-        let (id, offset) = (request.id, request.offset);
+        let id = request.id;
+        let offset = request.offset;
         let mut reply = pb::RepairReply { id, offset, ..Default::default() };
         let len = u64::from(request.len);
         if len == 0 || len > REPAIR_BYTES_MAX {

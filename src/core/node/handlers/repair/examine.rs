@@ -50,7 +50,8 @@ impl BlockRepair {
             }
             let blocks = cx.damage.of(cx.file.generation());
             let Some(damage_map) = cx.file.shelf().damage_map(blocks, settled) else { return };
-            let (damage_map, finding) = (Arc::new(damage_map), DamageRelevance::Pending);
+            let damage_map = Arc::new(damage_map);
+            let finding = DamageRelevance::Pending;
             cx.damage.replace_examination(Some(DamageAssessment { damage_map, finding }));
             examining.begin(settled, cx);
             cx.heartbeat_soon();

@@ -222,7 +222,8 @@ impl BlockRepair {
             return self.end_case(RepairBlocker::Here(why), cx);
         }
         let Some(case) = &self.case else { return };
-        let (file, now) = (case.file.clone(), cx.now.wall_us);
+        let file = case.file.clone();
+        let now = cx.now.wall_us;
         let work = DiskTask::Mend(BlockPatch::of_node(
             file,
             &case.name,
@@ -352,7 +353,9 @@ impl BlockRepair {
 
     pub(super) fn verify_own_blocks(&mut self, cx: &mut Context) {
         if self.wants_list(cx) {
-            let (asked, parts, not) = (None, None, BTreeSet::new());
+            let asked = None;
+            let parts = None;
+            let not = BTreeSet::new();
             return self.set_case_stage(RepairStage::Listing { asked, parts, not });
         }
         let Some(case) = &mut self.case else { return };
@@ -439,7 +442,8 @@ impl BlockRepair {
                 if asked.rests && waited_ms >= LENDER_BUSY_MS {
                     self.ask(cx);
                 } else if !asked.rests && waited_ms >= LENDER_PATIENCE_MS {
-                    let (of, why) = (asked.of, format!("no answer for {waited_ms} ms"));
+                    let of = asked.of;
+                    let why = format!("no answer for {waited_ms} ms");
                     self.next_block_source(of, why, cx);
                 }
             }
@@ -477,7 +481,9 @@ impl BlockRepair {
             return Ok(());
         }
         if reply.busy && asked.busy < BUSY_MAX {
-            (asked.busy, asked.rests, asked.at) = (asked.busy + 1, true, now);
+            asked.busy = asked.busy + 1;
+            asked.rests = true;
+            asked.at = now;
             return Ok(());
         }
         if reply.data.is_empty() {
@@ -488,15 +494,16 @@ impl BlockRepair {
             self.next_block_source(from, why, cx);
             return Ok(());
         }
-        let (offset, len) = (asked.offset, asked.len);
+        let offset = asked.offset;
+        let len = asked.len;
         if reply.data.len() as u64 != len {
             let why = format!("it sent {} bytes instead of {len}", reply.data.len());
             self.next_block_source(from, why.clone(), cx);
             return bad(format!("repair: {why}"));
         }
         for at in blocks_of(offset, offset + len) {
-            let (begin, end) =
-                ((at - offset) as usize, ((at - offset) + CHECK_BLOCK).min(len) as usize);
+            let begin = (at - offset) as usize;
+            let end = ((at - offset) + CHECK_BLOCK).min(len) as usize;
             case.got.insert(at, reply.data.slice(begin..end));
         }
         cx.file.count_repair(len);

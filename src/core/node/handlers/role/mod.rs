@@ -87,7 +87,8 @@ impl Role {
 
     /// A master was elected in the epoch that this node has promised: this node takes its role.
     pub fn on_elected(&mut self, elected: &Mastership, cx: &mut Context) {
-        let (me, epoch) = (cx.setup.id, elected.epoch);
+        let me = cx.setup.id;
+        let epoch = elected.epoch;
         let floor = match wire::position("floor", Some(&elected.floor)) {
             Ok(floor) => floor,
             Err(error) => {
@@ -98,7 +99,8 @@ impl Role {
         let my_boot = elected.boot == cx.setup.boot || mutant!(MasterBootIgnored);
         if elected.master == me && my_boot {
             if cx.voter.quarantined().is_none() {
-                let (voters, holder) = (elected.voters.clone(), elected.floor_holder);
+                let voters = elected.voters.clone();
+                let holder = elected.floor_holder;
                 let mut master = Master::new(me, epoch, voters, floor, holder, cx.now);
                 master.has_new_voters =
                     elected.voters != cx.control.voters() && !mutant!(OpenedNotAwaited);

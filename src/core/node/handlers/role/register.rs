@@ -80,8 +80,10 @@ impl Master {
         if mutant!(PositionNotProved) {
             return None;
         }
-        let (enrollment, shelf) = (register.proxy?, cx.file.shelf());
-        let (generation, tip) = (shelf.generation().0, shelf.tip().seq.0);
+        let enrollment = register.proxy?;
+        let shelf = cx.file.shelf();
+        let generation = shelf.generation().0;
+        let tip = shelf.tip().seq.0;
         // The epoch start that begins a generation comes after every position of an earlier generation.
         let is_beyond = if enrollment.generation < generation {
             enrollment.seq >= tip
@@ -237,8 +239,9 @@ impl Master {
         enrolled: u64,
         cx: &mut Context,
     ) {
-        let (holder, boot, incarnation) =
-            (holder(from, &register), BootId(register.boot), incarnation(&register));
+        let holder = holder(from, &register);
+        let boot = BootId(register.boot);
+        let incarnation = incarnation(&register);
         if self.registered.get(&holder).is_some_and(|known| known.incarnation > incarnation) {
             return;
         }
@@ -267,7 +270,8 @@ impl Master {
         self.turns.retain(|turn| turn.asker.holder() != holder || registered.has_sent(&turn.asker));
         self.registered.insert(holder, registered);
         let revoked = revoked.into_iter().map(|(session, oids)| wire::put_pool(session, oids));
-        let (epoch, revoked) = (self.epoch.0, revoked.collect());
+        let epoch = self.epoch.0;
+        let revoked = revoked.collect();
         cx.send(
             from,
             Kind::RegisterReply(pb::RegisterReply { epoch, boot: boot.0, revoked, enrolled }),
@@ -368,7 +372,8 @@ fn keep_for_coming_epoch(from: NodeId, register: pb::Register, cx: &mut Context)
 
 /// Keeps a registration for later. If there is no space, it is dropped, and the proxy repeats it.
 fn keep(from: NodeId, register: pb::Register, cx: &mut Context) {
-    let (kept, holder) = (cx.peers.early_registers_mut(), holder(from, &register));
+    let kept = cx.peers.early_registers_mut();
+    let holder = holder(from, &register);
     let is_late =
         kept.get(&holder).is_some_and(|(_, known)| incarnation(known) > incarnation(&register));
     if !is_late && (register.proxy.is_none() || kept.len() < PROXIES_MAX) {

@@ -230,7 +230,8 @@ impl Slave {
         if times >= BAD_TIMES {
             let points = cx.file.coarse_points();
             let mut reply = append_reply(boot, false, points, cx);
-            (reply.number, reply.bad_after) = (append.number, Some(Box::new(wire::put_tip(&tip))));
+            reply.number = append.number;
+            reply.bad_after = Some(Box::new(wire::put_tip(&tip)));
             cx.send(from, Kind::AppendReply(reply));
         }
     }
@@ -289,7 +290,9 @@ impl Slave {
         // must still be cut off (model: damaged tail).
         let all_back =
             self.announced.epoch == self.epoch && cx.file.durable().seq >= self.announced.seq;
-        let (epoch, generation, durable) = (self.epoch, cx.file.generation(), cx.file.durable());
+        let epoch = self.epoch;
+        let generation = cx.file.generation();
+        let durable = cx.file.durable();
         let known = !voter::is_remembered_beyond(epoch, durable.seq, cx);
         let has = |tip: &Tip| tip.seq <= durable.seq && cx.file.shelf().find(tip).unwrap_or(false);
         let is_good =

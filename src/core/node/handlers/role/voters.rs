@@ -37,7 +37,8 @@ impl Master {
     pub(super) fn put_voters(&self, beat: &mut Beat, cx: &Context) {
         let ready = self.quorum.committed().filter(|_| self.has_new_voters);
         beat.ready_seq = ready.map_or(0, |seq| seq.0);
-        let (me, health) = (cx.setup.id, cx.peers.health());
+        let me = cx.setup.id;
+        let health = cx.peers.health();
         // After a pause of this master, its slaves briefly seem absent. Dropping one would cancel a pack.
         let patient_ms = cx.setup.timing.patient_silence_ms(&cx.control);
         let silence_ms = patient_ms.unwrap_or(cx.setup.timing.silence_ms);

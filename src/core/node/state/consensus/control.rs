@@ -178,7 +178,8 @@ pub fn on_raft_done(number: u64, result: Result<(), DiskError>, cx: &mut Context
 
 /// Encodes a snapshot: the replicated state, and the Raft index and term at which it was taken.
 pub fn snapshot_of_control(cx: &Context) -> Vec<u8> {
-    let (raft_index, raft_term) = (cx.raft.driver.applied(), cx.raft.driver.applied_term());
+    let raft_index = cx.raft.driver.applied();
+    let raft_term = cx.raft.driver.applied_term();
     let place = SnapshotPlace { raft_index, raft_term };
     [cx.control.encode(), place.encode_to_vec()].concat()
 }
@@ -356,7 +357,9 @@ pub fn on_propose(from: NodeId, propose: Propose, cx: &mut Context) -> HandlerRe
     }
     // The command is decided here and now, so the leader's time counts: a time far ahead would stay in the state.
     // No administrator waits for its result.
-    (command.at_wall_us, command.by, command.asked) = (cx.now.wall_us, from.0, None);
+    command.at_wall_us = cx.now.wall_us;
+    command.by = from.0;
+    command.asked = None;
     command.format = control::COMMAND_FORMAT;
     consider(command, cx);
     Ok(())

@@ -107,7 +107,8 @@ fn back_off(cx: &mut Context) -> u64 {
 
 /// Plans a campaign, at least `steps_min` steps from now. Living nodes with lower ids campaign first.
 fn plan_campaign(steps_min: u64, cx: &mut Context) {
-    let (me, silence_ms) = (cx.setup.id, cx.setup.timing.silence_ms);
+    let me = cx.setup.id;
+    let silence_ms = cx.setup.timing.silence_ms;
     let alive = |id: &NodeId| {
         cx.peers.health().peer_status(*id, silence_ms, cx.now) == PeerLiveness::Alive
             && !cx.peers.health().is_overdue(*id)

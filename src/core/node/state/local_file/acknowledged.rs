@@ -39,7 +39,8 @@ impl AcknowledgedPosition {
     /// On the master: raises the acknowledged position to at least `mark`.
     pub fn advance(&mut self, mark: Seq, now: Now) {
         if mark > self.upto {
-            (self.upto, self.moved) = (mark, now);
+            self.upto = mark;
+            self.moved = now;
         }
     }
 
@@ -63,7 +64,9 @@ pub fn learn_acknowledged(announced: Seq, cx: &mut Context) {
 
 /// Notes since when the newest transactions have been acknowledged without being committed (durability `local`).
 pub fn note_alone(cx: &mut Context) {
-    let (committed, acknowledged, now) = (cx.file.committed, cx.acknowledged.upto, cx.now);
+    let committed = cx.file.committed;
+    let acknowledged = cx.acknowledged.upto;
+    let now = cx.now;
     let alone = &mut cx.acknowledged.alone;
     while alone.front().is_some_and(|(seq, _)| *seq <= committed) {
         alone.pop_front();

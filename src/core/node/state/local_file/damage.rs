@@ -126,7 +126,8 @@ impl DamagedBlockTable {
     /// Ends all pauses between attempts to repair.
     pub fn retry_now(&mut self, now: Now) {
         for bad in self.bad.values_mut() {
-            (bad.due_us, bad.pause_ms) = (bad.due_us.min(now.mono_us), REPAIR_AGAIN_MS);
+            bad.due_us = bad.due_us.min(now.mono_us);
+            bad.pause_ms = REPAIR_AGAIN_MS;
         }
     }
 
@@ -178,7 +179,8 @@ impl DamagedBlockTable {
         for block in blocks {
             self.bad.remove(&(generation, block));
             let (at, times) = self.returned.entry((generation, block)).or_insert((now, 0));
-            (*at, *times) = (now, *times + 1);
+            *at = now;
+            *times = *times + 1;
         }
     }
 }
@@ -211,7 +213,8 @@ pub fn is_of_current_file(error: &impl DamageReportingError, cx: &Context) -> bo
 pub fn doubted(error: &impl DamageReportingError, cx: &mut Context) -> bool {
     let Some(name) = error.doubted() else { return false };
     let Some(shelf) = cx.file.shelves().find(|shelf| has_name(shelf, name)) else { return false };
-    let (generation, tip) = (shelf.generation(), shelf.tip());
+    let generation = shelf.generation();
+    let tip = shelf.tip();
     let blocks: Vec<u64> = error.blocks().into_iter().filter(|at| *at < tip.offset).collect();
     blocks.iter().for_each(|block| doubt(generation, *block, cx));
     !blocks.is_empty()

@@ -42,7 +42,10 @@ pub struct NextGenerationFile {
 impl NextGenerationFile {
     pub fn new(shelf: Shelf, removed: Option<RoaringTreemap>, now: Now) -> NextGenerationFile {
         let durable = shelf.tip();
-        let (said_ready, followed, long, stuck) = (false, now, None, false);
+        let said_ready = false;
+        let followed = now;
+        let long = None;
+        let stuck = false;
         NextGenerationFile { shelf, durable, removed, said_ready, followed, long, stuck }
     }
 
@@ -143,7 +146,8 @@ pub fn follow_next(bytes_max: u64, cx: &mut Context) {
     let Some((tip, offset, bytes)) = done else { return };
     // Indexes the file step by step, so that little is left to do at the flip.
     next.shelf.index_to(cx.file.committed.min(tip.seq));
-    let (file, generation) = (next.shelf.file(), next.shelf.generation());
+    let file = next.shelf.file();
+    let generation = next.shelf.generation();
     let work = DiskTask::Append { file, offset, bytes };
     cx.disk(DiskTaskPurpose::AppendNext { generation, tip }, work);
 }

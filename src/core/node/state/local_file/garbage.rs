@@ -30,7 +30,8 @@ pub enum DamageRelevance {
 
 /// The examination, if it covers exactly the damage that is known now.
 pub fn examination(cx: &Context) -> Option<&DamageAssessment> {
-    let (shelf, examination) = (&cx.file.shelf, cx.damage.examination.as_ref()?);
+    let shelf = &cx.file.shelf;
+    let examination = cx.damage.examination.as_ref()?;
     examination.damage_map.fits(shelf, cx.damage.blocks(shelf.generation())).then_some(examination)
 }
 

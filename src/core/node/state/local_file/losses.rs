@@ -71,7 +71,8 @@ pub fn note_lost(point: Seq, kept: &str, cx: &mut Context) -> String {
     }
     let mut lines = String::new();
     for (epoch, (transactions, newest)) in lost {
-        let (at_wall_us, after_seq) = (cx.now.wall_us, point.0);
+        let at_wall_us = cx.now.wall_us;
+        let after_seq = point.0;
         lines += &format!("{COMMITS}{epoch} {transactions} {after_seq} {newest} {at_wall_us}\n");
         if cx.losses.untold.len() < UNTOLD_MAX {
             cx.losses.untold.push(TailLost {

@@ -214,8 +214,10 @@ impl LocalFile {
         restored: Seq,
         pool: &OidPool,
     ) -> HandlerResult<CommitVerdict> {
-        let (exists, stored) = (&|oid| self.shelf.contains(oid), &|oid| self.shelf.load(oid));
-        let (dead, revived) = (self.dropped.as_ref(), self.revived.as_ref());
+        let exists = &|oid| self.shelf.contains(oid);
+        let stored = &|oid| self.shelf.load(oid);
+        let dead = self.dropped.as_ref();
+        let revived = self.revived.as_ref();
         let context = CommitContext { acknowledged, exists, pool, dead, stored, restored, revived };
         Ok(self.checker.check(request, &context)?)
     }

@@ -106,7 +106,8 @@ pub fn rechain_onto(
 
 /// Like `rechain_onto`, for the file of a restore, which discards these transactions: `next` gets them without objects.
 fn give_up_onto(shelf: &Shelf, next: &mut Shelf, bytes_max: u64) -> Option<(Tip, u64, Bytes)> {
-    let (begin, mut blob) = (next.tip().offset, Vec::new());
+    let begin = next.tip().offset;
+    let mut blob = Vec::new();
     while (blob.len() as u64) < bytes_max
         && let Ok(Some(meta)) = shelf.meta_at(next.tip().seq.next())
     {

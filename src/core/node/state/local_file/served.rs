@@ -53,7 +53,8 @@ pub enum BlockListState {
 impl LocalFile {
     /// The last transaction that is committed and on this node's disk, and the offset of its end.
     pub fn committed_end(&self) -> (Seq, u64) {
-        let (seq, shelf) = (self.committed.min(self.durable.seq), &self.shelf);
+        let seq = self.committed.min(self.durable.seq);
+        let shelf = &self.shelf;
         (seq, shelf.end_of(seq).unwrap_or(shelf.base_end()))
     }
 

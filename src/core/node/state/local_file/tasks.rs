@@ -227,7 +227,8 @@ pub fn write_appended(offset: u64, bytes: Bytes, cx: &mut Context) {
 /// again (`storage::synced`). The disk's thread writes the note after the sync that it describes. The first note of
 /// a generation is written at once, since without one the whole file would be written again.
 pub fn note_synced(cx: &mut Context) {
-    let (generation, offset) = (cx.file.shelf.generation(), cx.file.durable.offset);
+    let generation = cx.file.shelf.generation();
+    let offset = cx.file.durable.offset;
     // During an election, the note's sync would delay the commits that wait for the new master.
     let every_ms = if cx.control.is_electing() {
         NOTE_IN_ELECTION_MS

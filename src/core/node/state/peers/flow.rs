@@ -30,7 +30,8 @@ pub(super) struct StallCheckResult {
 
 /// The state of the links, for this node's heartbeats. None if this node does not check links.
 pub fn flow_report(cx: &Context) -> Option<FlowReport> {
-    let (timing, health) = (&cx.setup.timing, &cx.peers.health);
+    let timing = &cx.setup.timing;
+    let health = &cx.peers.health;
     let is_heard =
         |id| health.peer(id).is_some_and(|peer| cx.now.since_ms(peer.heard) < timing.silence_ms);
     Some(cx.peers.flow.report(is_heard, StallTimeouts::of(timing)?, cx.now))
@@ -60,7 +61,8 @@ fn recent_heartbeat(id: NodeId, cx: &Context) -> Option<&Beat> {
 }
 
 fn observe(own: &FlowReport, limits: StallTimeouts, cx: &mut Context) {
-    let (now, timing) = (cx.now, &cx.setup.timing);
+    let now = cx.now;
+    let timing = &cx.setup.timing;
     // Time in which this node itself has stalled does not count.
     let elapsed_ms = now.since_ms(cx.peers.checked.at).min(2 * timing.raft_tick_ms);
     cx.peers.checked.at = now;

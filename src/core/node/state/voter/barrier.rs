@@ -33,6 +33,7 @@ pub fn poll_barrier(cx: &mut Context) {
     if cx.voter.amnesia_check.is_some() || !barrier_proposed.take(PROPOSE_AGAIN_MS, cx.now) {
         return;
     }
-    let (node, boot) = (cx.setup.id.0, cx.setup.boot.0);
+    let node = cx.setup.id.0;
+    let boot = cx.setup.boot.0;
     consensus::propose(CommandKind::Barrier(Barrier { node, boot }), cx);
 }

@@ -77,7 +77,9 @@ pub fn newer_disk(id: NodeId, cx: &Context) -> Option<[u8; 16]> {
 pub(super) fn bind_to_disk(view: &mut PeerView, cx: &Context) {
     let id = NodeId(view.node);
     if newer_disk(id, cx).is_some() {
-        (view.promised, view.acked_epoch, view.acked_seq) = (0, 0, 0);
+        view.promised = 0;
+        view.acked_epoch = 0;
+        view.acked_seq = 0;
         return;
     }
     // A node of 0.2.0 believes any accuser. So this node first waits for what the member reports about its disk.

@@ -93,7 +93,8 @@ pub fn bound(cx: &Context) -> Option<Position> {
     let loss = cx.voter.recovering.filter(|_| cx.voter.quarantined().is_none())?;
     let tip = loss.bound.filter(|tip| !voter::is_remembered_beyond(loss.epoch, tip.seq, cx))?;
     let known = Some(loss.generation).filter(|generation| generation.0 != u64::MAX);
-    let (generation, base_hash) = (known.unwrap_or_default(), Chain::default());
+    let generation = known.unwrap_or_default();
+    let base_hash = Chain::default();
     Some(Position { generation, base_hash, tip })
 }
 

@@ -115,7 +115,8 @@ impl Voter {
     }
 
     pub fn end_recovery(&mut self) {
-        (self.recovering, self.awaits_epoch) = (None, None);
+        self.recovering = None;
+        self.awaits_epoch = None;
     }
 
     /// Sets the epoch that recovery awaits. Returns whether the value changed.

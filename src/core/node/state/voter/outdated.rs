@@ -76,7 +76,8 @@ pub fn on_successor(from: NodeId, beat: &Beat, cx: &mut Context) {
     {
         return;
     }
-    let (name, me) = (cx.control.name_of(from), cx.control.name_of(cx.setup.id));
+    let name = cx.control.name_of(from);
+    let me = cx.control.name_of(cx.setup.id);
     let why = format!(
         "its cluster was replaced: {name} has created a new one with `packmaster ctl rescue`. This node keeps its \
          data. To admit it to the new cluster, run: packmaster ctl member replace {me}"
@@ -128,7 +129,8 @@ fn others_have_a_leader(cx: &Context) -> bool {
     let others: Vec<NodeId> = voters.iter().copied().filter(|id| *id != cx.setup.id).collect();
     let leads =
         |id: &NodeId| cx.peers.health().beat(*id).is_some_and(|beat| beat.raft_leader == id.0);
-    let (most, silence_ms) = (majority(voters.len()), cx.setup.timing.silence_ms);
+    let most = majority(voters.len());
+    let silence_ms = cx.setup.timing.silence_ms;
     let can_elect = cx.peers.health().elect_among(&others, most, silence_ms, cx.now);
     can_elect
         && others.iter().any(|id| peers::is_heard(*id, cx) && leads(id))

@@ -162,7 +162,8 @@ fn check_peer_view(
     if cx.voter.lost_promise.is_some() {
         return RollbackVerdict::Fine; // this node knows that it has lost its promise
     }
-    let (promised, fenced) = (cx.voter.promise_durable.0, cx.control.epoch().0);
+    let promised = cx.voter.promise_durable.0;
+    let fenced = cx.control.epoch().0;
     let name = cx.control.name_of(from);
     if !view.disk_uuid.is_empty() && view.disk_uuid[..] != cx.setup.disk_uuid {
         if voter::is_about_former_disk(beat, view, cx) {
@@ -202,7 +203,8 @@ fn check_peer_view(
     }
     // A node remembers an acknowledgement only if its own file has the same chain there, or it is a witness.
     if view.acked_seq > beat.written_seq && !cx.control.is_witness(from) && !mutant!(ViewBelieved) {
-        let (theirs, ours) = (view.acked_seq, beat.written_seq);
+        let theirs = view.acked_seq;
+        let ours = beat.written_seq;
         if let Err(number) = within("seq that we had", theirs, ours, SEQ_AHEAD_MAX) {
             consensus::report_implausible(from, &number.to_string(), cx);
         }

@@ -96,7 +96,8 @@ impl Voter {
             VotingEligibilityChange::ClusterFound => self.raft_log = RaftLogCondition::Newcomer,
             VotingEligibilityChange::Founded => {
                 self.raft_log = RaftLogCondition::Kept;
-                (self.lost_promise, self.amnesia_check) = (None, None);
+                self.lost_promise = None;
+                self.amnesia_check = None;
             }
             VotingEligibilityChange::Rejoined => self.raft_log = RaftLogCondition::Kept,
             VotingEligibilityChange::BarrierApplied => {

@@ -66,7 +66,8 @@ impl MountCheck {
         let mut folders = known
             .map_or(Vec::new(), |known| vec![known.folder.clone(), known.oldest_folder.clone()]);
         folders.retain(|folder| !folder.is_empty());
-        let (state, url) = (self.state.clone(), orders.url.clone());
+        let state = self.state.clone();
+        let url = orders.url.clone();
         let _ = super::spawn("archive mount", move || {
             let seen =
                 folders.iter().map(|folder| path.join(folder)).find(|folder| folder.is_dir());

@@ -50,7 +50,8 @@ impl ArchiveReportFile {
         if !is_due {
             return Ok(());
         }
-        (self.last, self.at) = (report.clone(), Instant::now());
+        self.last = report.clone();
+        self.at = Instant::now();
         let new = self.path.with_extension("new");
         // A crash may have left the temporary file behind.
         let _ = fs::remove_file(&new);

@@ -61,7 +61,8 @@ impl ArchiveMaintenance<'_> {
     }
 
     fn step(&mut self) {
-        let (term, every_us) = (self.term, self.term.settings.scrub_every_ms * 1000);
+        let term = self.term;
+        let every_us = self.term.settings.scrub_every_ms * 1000;
         let has_pruned = self.pruner.prune_if_due(&self.store);
         let has_changed = term.needs_review.swap(false, Ordering::Relaxed) || has_pruned;
         // A verification may take hours, and must not delay the pruning of a store that is full.
@@ -102,7 +103,8 @@ impl ArchiveMaintenance<'_> {
     }
 
     fn review(&mut self, verifies: bool) -> Result<(), ReplicaError> {
-        let (term, now_us) = (self.term, self.term.time().wall_us);
+        let term = self.term;
+        let now_us = self.term.time().wall_us;
         let keep_us = Some(term.settings.archive_keep_us).filter(|keep_us| *keep_us > 0);
         let review = term
             .health
@@ -164,7 +166,8 @@ impl Store for PacedStore {
     fn get(&self, folder: &str, name: &str) -> Result<Option<Bytes>, SourceError> {
         let mut due = lock(&self.due);
         self.wait(*due)?;
-        let (began, rate) = (Instant::now(), self.term.settings.scrub_rate);
+        let began = Instant::now();
+        let rate = self.term.settings.scrub_rate;
         let bytes = self.store.get(folder, name)?;
         let micros = (bytes.as_ref().map_or(0, Bytes::len) as u64 * 1_000_000).checked_div(rate);
         *due = began + Duration::from_micros(micros.unwrap_or(0));

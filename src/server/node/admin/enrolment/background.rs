@@ -40,11 +40,14 @@ pub(in crate::node) async fn run_background(
     to_core: InputSender,
 ) {
     let note = this.blocking(|this| this.home.note()).await.unwrap_or_default();
-    let (mut joining, mut pack_bytes) =
-        (note.is_joining.then(JoinProgressBar::new), note.pack_bytes);
-    let (mut settings, mut console) = (note.settings, Some(ReadinessPrinter::new()));
-    let (mut reported, mut failures) = (EnrolmentReport::default(), FailureChangeLogger::default());
-    let (began, mut refreshed) = (Instant::now(), None::<(Instant, _)>);
+    let mut joining = note.is_joining.then(JoinProgressBar::new);
+    let mut pack_bytes = note.pack_bytes;
+    let mut settings = note.settings;
+    let mut console = Some(ReadinessPrinter::new());
+    let mut reported = EnrolmentReport::default();
+    let mut failures = FailureChangeLogger::default();
+    let began = Instant::now();
+    let mut refreshed = None::<(Instant, _)>;
     failures.tell(this.blocking(|this| lock(&this.issuer).resume_storing_key()).await, &this.log);
     loop {
         if let Some(report) = this.blocking(report).await.ok().filter(|report| *report != reported)
@@ -91,7 +94,8 @@ pub(in crate::node) async fn run_background(
             .is_none_or(|(at, before)| at.elapsed() >= REFRESH_EVERY || *before != seen);
         if is_due || reported.trusts_older {
             refreshed = Some((Instant::now(), seen));
-            let (is_member, to_core) = (joining.is_none(), to_core.clone());
+            let is_member = joining.is_none();
+            let to_core = to_core.clone();
             let done = this.blocking(move |this| {
                 let reachable = stay_reachable(this, &status, &to_core);
                 if !is_member {
@@ -109,7 +113,8 @@ pub(in crate::node) async fn run_background(
 }
 
 fn report(this: &EnrolmentService) -> Result<EnrolmentReport> {
-    let (bundle, original) = (TrustBundle::read(&this.home.tls())?, this.home.note()?.original);
+    let bundle = TrustBundle::read(&this.home.tls())?;
+    let original = this.home.note()?.original;
     let used = original.filter(|original| original.is_used());
     let issuer = lock(&this.issuer);
     let has_key = issuer.has_key();
@@ -177,7 +182,8 @@ pub(super) fn refresh(this: &EnrolmentService, status: &Status) -> Result<()> {
         |reply| renewal::use_files(&this.keys, renewal::take(&this.home, &reply)?, &this.log);
     lock(&this.issuer).follow(status)?;
     sharing::share(this, status, false)?;
-    let (has_key, others) = (lock(&this.issuer).has_key(), Vec::from_iter(other_holders(status)));
+    let has_key = lock(&this.issuer).has_key();
+    let others = Vec::from_iter(other_holders(status));
     if has_key {
         let issuer = lock(&this.issuer);
         take(issuer.refresh(
@@ -211,6 +217,7 @@ fn list_members(this: &EnrolmentService, status: &Status) -> Result<()> {
         raw.listen.peer.get_or_insert(me.peer);
         raw.listen.http.get_or_insert(me.http);
     }
-    (raw.join, raw.import) = (Some(others), None);
+    raw.join = Some(others);
+    raw.import = None;
     this.home.write_node(&raw)
 }

@@ -113,7 +113,8 @@ async fn answer(
     {
         return refuse("this certificate was revoked");
     }
-    let (status, is_node) = (status(gateway).await?, caller.identity.role == Role::Node);
+    let status = status(gateway).await?;
+    let is_node = caller.identity.role == Role::Node;
     match call {
         EnrolmentMessage::Request(request) => {
             answer_with_key(this, gateway, request, caller, status).await
@@ -145,7 +146,8 @@ async fn answer_with_key(
     caller: CertificateFields,
     status: Status,
 ) -> Result<Reply> {
-    let (nodes, is_node) = (addresses(&status), caller.identity.role == Role::Node);
+    let nodes = addresses(&status);
+    let is_node = caller.identity.role == Role::Node;
     if !this.blocking(|this| Ok(lock(&this.issuer).has_key())).await? {
         return Ok(Reply { is_elsewhere: true, nodes, ..Reply::default() });
     }
@@ -178,7 +180,8 @@ async fn admit(
     if let Some((role, asked_by)) =
         this.blocking(move |this| lock(&this.issuer).awaited_role(&invited)).await?
     {
-        let (node, reason) = (caller.identity.name.clone(), "it was invited".to_owned());
+        let node = caller.identity.name.clone();
+        let reason = "it was invited".to_owned();
         // The leader may still remember the address of an earlier attempt.
         let peer = lock(&this.reached).get(&node).cloned().unwrap_or_default();
         ask_core(

@@ -41,7 +41,8 @@ impl ReadinessPrinter {
 }
 
 fn ready_line(status: &Status) -> Option<String> {
-    let (own, cluster) = (status.own()?, &status.cluster);
+    let own = status.own()?;
+    let cluster = &status.cluster;
     match is_ready(status) {
         Ok(_) => Some(format!("Ready: {} serves {cluster} on {}.", own.name, own.addresses.durus)),
         Err(ReadinessFailure::Witness) if own.has_its_role() && status.master.is_some() => {

@@ -60,7 +60,8 @@ pub(in crate::node) fn ask_for_admission(config: &Config, log: &Logger) -> std::
 /// Asks for admission after a member has connected back to `peer`: an unreachable member would count against the
 /// majority.
 fn ask(home: &EnrolmentDirectory, peer: &str) -> Result<()> {
-    let (note, tls) = (home.note()?, entry::certified(&home.files().load()?));
+    let note = home.note()?;
+    let tls = entry::certified(&home.files().load()?);
     let mut failure = None;
     for address in note.nodes.iter().filter(|address| note.is_joining && *address != peer) {
         let call_back = CallBack { peer: peer.to_owned(), is_joining: true };

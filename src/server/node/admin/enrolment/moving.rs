@@ -68,8 +68,9 @@ pub(super) async fn call_back(
     if host_and_port(&peer).is_none() {
         return refuse("this is not a peer address");
     }
-    let (address, name, me) =
-        (peer.clone(), caller.identity.name.clone(), status.answered_by.clone());
+    let address = peer.clone();
+    let name = caller.identity.name.clone();
+    let me = status.answered_by.clone();
     this.blocking(move |this| {
         reach(&address, &entry::certified(&this.keys.get()), &name).map_err(|error| {
             EnrolmentError::NotNow(format!(

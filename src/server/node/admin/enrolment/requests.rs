@@ -139,7 +139,8 @@ pub(super) fn carry_out_here(
     order: &Order,
     status: &Status,
 ) -> CallResult<Value> {
-    let (log, asked_by) = (&this.log, &order.asked_by);
+    let log = &this.log;
+    let asked_by = &order.asked_by;
     let old_holders = || other_holders(status).filter(|node| lacks_ledger(node));
     let json = match &order.kind {
         Some(Kind::Invite(invite)) => {
@@ -361,8 +362,9 @@ async fn become_reachable(
             ))
         };
     }
-    let (peer, listen, has_moved) =
-        (address::joined(&host, port), address::listening(&host, port), host != present);
+    let peer = address::joined(&host, port);
+    let listen = address::listening(&host, port);
+    let has_moved = host != present;
     this.is_private.store(false, Ordering::SeqCst);
     let (answer, moved) = oneshot::channel();
     // If the port has closed, the answer is dropped.

@@ -34,8 +34,8 @@ pub(super) fn merge(this: &EnrolmentService, json: &[u8]) -> Result<Reply> {
 }
 
 fn exchange(this: &EnrolmentService, node: &NodeStatus, own: &[u8]) -> Result<()> {
-    let (tls, request) =
-        (entry::certified(&this.keys.get()), Kind::MergeLedger(own.to_vec().into()));
+    let tls = entry::certified(&this.keys.get());
+    let request = Kind::MergeLedger(own.to_vec().into());
     merge(this, &call_node(&node.addresses.peer, &tls, None, request)?.json)?;
     lock(&this.shared).insert(node.id, hash(own));
     Ok(())
@@ -92,7 +92,8 @@ pub(super) fn invite(
     let write = |invite: &Invite| {
         lock(&this.issuer).invite(invite, asked_by, &this.own_peer(status), status)
     };
-    let (is_chosen_here, old) = (wanted.name.is_empty(), learn_from_old_releases(this, status)?);
+    let is_chosen_here = wanted.name.is_empty();
+    let old = learn_from_old_releases(this, status)?;
     for _ in 0..ATTEMPTS {
         let invited = write(wanted)?;
         let secret = hash(&token::decode(&invited.token)?.secret);

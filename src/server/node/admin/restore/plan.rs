@@ -98,7 +98,8 @@ pub(in crate::node::admin) fn make(
     asker: &CoreClient,
 ) -> Result<RestorePreview> {
     let files = CommittedDataFiles::list(asker, None)?;
-    let (mut plan, current) = (RestorePreview::default(), &files.all[0]);
+    let mut plan = RestorePreview::default();
+    let current = &files.all[0];
     let (mut earlier, is_current) = match state.context("the request names no state")? {
         State::CommitsSinceWallUs(since_us) => {
             let given_up = Some(commits(&files, Moment::Time(since_us))?);
@@ -209,7 +210,8 @@ fn find(
             }
             _ => {}
         }
-        let (base_hash, chain) = (file.base_hash.to_string(), tip.chain.to_string());
+        let base_hash = file.base_hash.to_string();
+        let chain = tip.chain.to_string();
         plan.state = Some(PastStateId { generation: file.generation.0, base_hash, chain, last });
         // Later transactions may be damaged.
         plan.given_up = commits(files, Moment::Seq(tip.seq)).ok();
@@ -254,7 +256,8 @@ impl EarlierRestoreSeqs {
 
 /// The commits in this node's files that a restore to a seq would discard, or a list of the commits after a time.
 fn commits(files: &CommittedDataFiles, after: Moment) -> Result<CommitRangeSummary> {
-    let (mut commits, restores) = (CommitRangeSummary::default(), EarlierRestoreSeqs::of(files)?);
+    let mut commits = CommitRangeSummary::default();
+    let restores = EarlierRestoreSeqs::of(files)?;
     let state = if let Moment::Seq(seq) = after { Some(seq) } else { None };
     // If an earlier restore discarded the target state, that state may also lack present commits with lower seqs.
     let after =

@@ -205,7 +205,8 @@ impl OutboundLinkTask {
 
     /// Logs an event of this link. All lanes usually connect and fail together, so only the control lane logs as INFO.
     pub(super) fn tell(&self, what: &str, why: &str) {
-        let (log, address) = (&self.log, &self.peer.peer);
+        let log = &self.log;
+        let address = &self.peer.peer;
         match self.lane {
             Lane::Control => info!(log, "{}", what; "address" => address, "why" => why),
             _ => debug!(log, "{}", what; "address" => address, "why" => why),
@@ -242,7 +243,8 @@ impl OutboundLinkTask {
         self.me.tokens.put(self.peer.id, &mut hello);
         let (socket, hello) = self.greet(self.routes.present(), &hello).await?;
         if self.lane == Lane::Control {
-            let (members, last_node) = (hello.members.clone(), hello.last_node);
+            let members = hello.members.clone();
+            let last_node = hello.last_node;
             self.to_core.put(Input::MembersTold { members, last_node });
         }
         if !hello.refused.is_empty() {
@@ -252,7 +254,8 @@ impl OutboundLinkTask {
         if self.lane == Lane::Control {
             let names = (&*self.me.name, &*self.peer.name);
             let what = agreed::differences(&self.me.agreed, &hello.agreed, names);
-            let (peer, kind) = (self.peer.id, OddityKind::Configuration);
+            let peer = self.peer.id;
+            let kind = OddityKind::Configuration;
             self.to_core.put(Input::PeerOdd { peer, kind, what });
         }
         self.gate.pulses.store(self.lane == Lane::Bulk && hello.takes_pulses, Ordering::Release);
@@ -341,7 +344,8 @@ impl OutboundLinkTask {
     /// Sends queued messages until the connection or the queue ends.
     async fn carry(&mut self, socket: MaybeTlsStream) -> LinkEnd {
         let certificate = socket.peer_certificate();
-        let (gate, line) = (self.gate.clone(), Arc::new(Connection::new(socket)));
+        let gate = self.gate.clone();
+        let line = Arc::new(Connection::new(socket));
         *lock(&gate.line) = Some(line.clone());
         let end = tokio::select! {
             end = write_queued(&mut self.queued, &gate, &line) => end,

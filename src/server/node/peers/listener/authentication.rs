@@ -73,7 +73,8 @@ pub(super) fn turned_away(
         return None;
     }
     let member = port.book.find(node)?;
-    let (name, address) = (&member.name, &member.peer);
+    let name = &member.name;
+    let address = &member.peer;
     let moved = hello.member.as_ref().filter(|claimed| {
         hello.moved && claimed.id == node.0 && host_and_port(&claimed.peer).is_some()
     });

@@ -102,7 +102,9 @@ impl GenerationHandler {
                     "kept" => marked.kept.len(), "dead" => marked.dead.len(),
                         "took_ms" => cx.now.since_ms(self.pack.began));
                 cx.file.note_dropped(Some(std::mem::take(&mut marked.dead)));
-                let (p, f, proposed) = (marked.p, marked.f, RetryTimer::since(cx.now));
+                let p = marked.p;
+                let f = marked.f;
+                let proposed = RetryTimer::since(cx.now);
                 let kept_bytes = marked.kept_bytes + MAP_SLOT_BYTES * marked.kept.len();
                 self.pack.marking = MarkState::Done { p, f, kept_bytes, proposed };
                 cx.free(marked);
@@ -158,7 +160,9 @@ impl GenerationHandler {
         let Some((id, generation)) = self.pack.of else { return };
         let MarkState::Done { p, f, kept_bytes, proposed } = &mut self.pack.marking else { return };
         *proposed = RetryTimer::since(now);
-        let (p, f, kept_bytes) = (*p, *f, *kept_bytes);
+        let p = *p;
+        let f = *f;
+        let kept_bytes = *kept_bytes;
         let dead_count = cx.file.dropped().map_or(0, RoaringTreemap::len);
         let Ok(Some(cut)) = cx.file.shelf().tip_at(f) else { return };
         let seal = PackSeal {
@@ -201,7 +205,8 @@ impl GenerationHandler {
 
 /// Whether so little was appended after F that it can be read in one step.
 fn is_near(marked: &MarkResult, cx: &Context) -> bool {
-    let (tip, f) = (cx.file.tip(), marked.f);
+    let tip = cx.file.tip();
+    let f = marked.f;
     let bytes = cx.file.shelf().end_of(f).map_or(u64::MAX, |end| tip.offset - end);
     // A single transaction may have any length. Otherwise a mark could never catch up with a series of long ones.
     let few = tip.seq.0 - f.0 <= BEHIND_MAX && bytes <= BEHIND_BYTES_MAX;

@@ -79,7 +79,8 @@ impl GenerationHandler {
             .filter(|revived| revived.is_empty() || revived.is_disjoint(&cx.file.shelf().oids()));
         self.pack.reuses_oids = unused.is_none();
         cx.file.note_revived(unused);
-        let (cut, proposed) = (settled(cx), RetryTimer::since(cx.now));
+        let cut = settled(cx);
+        let proposed = RetryTimer::since(cx.now);
         self.pack.marking = MarkState::Done { p: cut, f: cut, kept_bytes: 0, proposed };
         self.propose_seal(cx);
     }

@@ -29,7 +29,8 @@ impl BlockRepair {
     }
 
     pub(super) fn poll_list(&mut self, cx: &mut Context) {
-        let (now, timing) = (cx.now, cx.setup.timing.silence_ms);
+        let now = cx.now;
+        let timing = cx.setup.timing.silence_ms;
         let me = cx.setup.id;
         let others: Vec<NodeId> =
             cx.control.data_members().map(|member| member.id).filter(|id| *id != me).collect();
@@ -45,7 +46,8 @@ impl BlockRepair {
                 true if pending.busy < BUSY_MAX => {}
                 _ => {
                     not.insert(pending.of);
-                    (*parts, busy) = (None, 0);
+                    *parts = None;
+                    busy = 0;
                 }
             }
         }
@@ -75,7 +77,8 @@ impl BlockRepair {
         answer: &pb::BlockList,
         cx: &mut Context,
     ) -> bool {
-        let (now, block_bytes) = (cx.now, cx.setup.block_bytes);
+        let now = cx.now;
+        let block_bytes = cx.setup.block_bytes;
         let Some(case) = self.case.as_mut().filter(|case| case.id == answer.id) else {
             return false;
         };
@@ -83,7 +86,9 @@ impl BlockRepair {
         let next = parts.as_ref().map_or(0, PartialHashList::next);
         let Some(it) = asked.as_mut().filter(|it| it.of == from && !it.rests) else { return true };
         if answer.counting {
-            (it.busy, it.rests, it.at) = (it.busy + 1, true, now);
+            it.busy = it.busy + 1;
+            it.rests = true;
+            it.at = now;
             return true;
         }
         let fits =
@@ -100,7 +105,8 @@ impl BlockRepair {
         match taken.flatten() {
             Some((whole, true)) => {
                 let blocks = Arc::new(whole.whole());
-                let (generation, base) = (case.generation, case.base_hash);
+                let generation = case.generation;
+                let base = case.base_hash;
                 not.insert(from);
                 if agreed_root(generation, base, cx) == Some(blocks.root()) {
                     local_file::suspect_by_list(generation, base, &blocks, cx);

@@ -38,8 +38,8 @@ pub fn new_case(
     let (proof, anchor) = loop {
         let mut all = bad.clone();
         all.extend(&starts);
-        let (from, to) =
-            (starts.first().copied().unwrap_or(0), starts.last().copied().unwrap_or(0));
+        let from = starts.first().copied().unwrap_or(0);
+        let to = starts.last().copied().unwrap_or(0);
         let to = (to + CHECK_BLOCK).min(end);
         let mut proof = HashCheckPlan::default();
         let base_end = shelf.base_end();
