@@ -1,34 +1,9 @@
-//! Reads the sources and checks that pure modules use no threads, sockets, files, clocks or randomness
+//! Reads the sources and checks that the core uses no threads, sockets, files, clocks or randomness
 //! (ARCHITECTURE.md, "Invariants").
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-const PURE: [&str; 23] = [
-    "admin",
-    "control",
-    "datadir",
-    "delays.rs",
-    "durus",
-    "failover",
-    "clock.rs",
-    "milestones.rs",
-    "node",
-    "pack",
-    "plausible.rs",
-    "policy",
-    "proxy",
-    "raft",
-    "recorder",
-    "replica",
-    "replication",
-    "shelf",
-    "storage",
-    "replay_log.rs",
-    "parse.rs",
-    "types.rs",
-    "versions.rs",
-];
 const IMPURE: [&str; 13] = [
     "tokio",
     "mio::",
@@ -53,8 +28,8 @@ fn src() -> PathBuf {
 fn sources(path: &Path, found: &mut Vec<PathBuf>) {
     if path.is_file() {
         let name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-        let is_test =
-            ["tests", "testing", "fixture", "test_disk", "mirror"].contains(&name.as_str());
+        let is_test = ["tests", "testing", "fixture", "test_disk", "mirror", "purity"]
+            .contains(&name.as_str());
         if path.extension().is_some_and(|it| it == "rs") && !is_test && !name.ends_with("_tests") {
             found.push(path.to_owned());
         }
@@ -69,10 +44,10 @@ fn sources(path: &Path, found: &mut Vec<PathBuf>) {
 }
 
 #[test]
-fn pure_modules_are_pure() {
+fn the_core_is_pure() {
     let src = src();
     let mut files = Vec::new();
-    PURE.iter().for_each(|module| sources(&src.join(module), &mut files));
+    sources(&src, &mut files);
     assert!(files.len() > 100, "{} files", files.len());
     let mut wrong = Vec::new();
     for file in files {
@@ -88,7 +63,7 @@ fn pure_modules_are_pure() {
             }
         }
     }
-    assert!(wrong.is_empty(), "not allowed in a pure module: {wrong:#?}");
+    assert!(wrong.is_empty(), "not allowed in the core: {wrong:#?}");
 }
 
 /// A source file of the node.
