@@ -8,9 +8,6 @@ pub(super) mod heartbeat;
 mod replicated_state;
 mod timers;
 
-use crate::node::handlers::role::master::Master;
-use crate::node::handlers::role::master::missed::is_read_for_slave;
-use crate::node::state::HandlerResult;
 use std::mem;
 
 use packmaster_proto::admin::AdminRequest;
@@ -22,22 +19,22 @@ use serde::{Deserialize, Serialize};
 use self::heartbeat::{full_heartbeat, own_heartbeat, status_heartbeat};
 use super::handlers::clients::DurusClientHandler;
 use super::handlers::file_check::FilePresenceChecker;
-use super::handlers::generations;
-use super::handlers::generations::GenerationHandler;
+use super::handlers::generations::{self, GenerationHandler};
 use super::handlers::indexer::{Indexer, ScrubFindings};
 use super::handlers::leader::ControllerRunner;
 use super::handlers::proxies::ConnectedProxies;
 use super::handlers::reconstruct::FileReconstructor;
 use super::handlers::repair::BlockRepair;
-use super::handlers::role::Role;
+use super::handlers::role::master::Master;
+use super::handlers::role::master::missed::is_read_for_slave;
+use super::handlers::role::{Role, confirm};
 use super::handlers::scrub::ScrubScheduler;
 use super::handlers::{admin, copies, heartbeats};
 use crate::admin::dispatch::{AdminHandlerKind, handler_of};
-use crate::node::handlers::role::confirm;
 use crate::node::state::{
-    Action, BadMessage, Context, DiskTaskPurpose, Event, IgnoreReason, Input, JobPurpose,
-    LoopbackMessage, PollTiming, archive, consensus, jobs, local_file, members, peers, stop, time,
-    voter, way_back,
+    Action, BadMessage, Context, DiskTaskPurpose, Event, HandlerResult, IgnoreReason, Input,
+    JobPurpose, LoopbackMessage, PollTiming, archive, consensus, jobs, local_file, members, peers,
+    stop, time, voter, way_back,
 };
 use crate::pack::{JobError, JobOutcome};
 use crate::replication::quorum::Durability;
@@ -50,13 +47,66 @@ use crate::work::{self, StepCostCounters};
 /// Greatest number of polls of each handler in one step. Remaining work is left to the next step, so that steps end.
 const PASSES_MAX: usize = 8;
 
+/// The polls of one pass: first those for the replicated state, then data, then clients, and last the messages to other
+/// nodes.
+const POLLS: [fn(&mut Core); 24] = [
+    |core| local_file::poll_durable(&mut core.cx),
+    Core::poll_raft,
+    |core| voter::poll_rollback_check(&mut core.cx),
+    |core| voter::poll_new_disk(&mut core.cx),
+    |core| voter::poll_barrier(&mut core.cx),
+    |core| voter::poll_rejoins(&mut core.cx),
+    |core| voter::poll_outdated(&mut core.cx),
+    |core| members::poll_removed(&mut core.cx),
+    |core| members::poll_connections(&mut core.cx),
+    |core| {
+        if !core.reconstruction.needs_old_file(&core.cx) {
+            core.generations.poll_rebase(&mut core.cx);
+        }
+    },
+    |core| core.generations.poll_pack(core.role.mastership(), &mut core.cx),
+    |core| core.generations.poll_generations(&mut core.cx),
+    |core| core.scrub.poll_scrub(core.generations.is_moving(), &mut core.cx),
+    |core| {
+        let is_fetching = core.generations.is_fetching_tail();
+        core.with_master(|master, cx| master.poll(is_fetching, cx));
+    },
+    |core| core.clients.poll_requests(&mut core.cx),
+    |core| {
+        let files = |extent, cx: &Context| core.generations.given(extent, cx);
+        core.copies.poll_lists(&files, &mut core.cx);
+    },
+    |core| {
+        let root_blocker = core.role.as_master().and_then(Master::root_blocker);
+        core.proxies.poll_expiry(root_blocker, &mut core.cx);
+    },
+    |core| local_file::poll_losses(&mut core.cx),
+    |core| {
+        if core.admin.has_open() {
+            let own = full_heartbeat(core);
+            core.admin.poll_admin(&own, &mut core.cx);
+        }
+    },
+    Core::poll_leader,
+    |core| {
+        if let Some(slave) = core.role.slave() {
+            slave.give_up_tail(&mut core.cx);
+        }
+    },
+    |core| core.reconstruction.poll_reconstruction(&mut core.cx),
+    |core| core.repair.poll_repair(&mut core.cx),
+    |core| {
+        let scrub = ScrubFindings::new(core.scrub.is_owed(), core.scrub.fatal());
+        core.indexer.poll_index(scrub, core.generations.is_moving(), &mut core.cx);
+    },
+];
+
 /// One node: its handlers and their shared state. See the module `node`.
 #[derive(Serialize, Deserialize)]
 pub struct Core {
     pub(super) cx: Context,
     /// Work remains from the last step, so the next step is due at once.
     pub(super) has_more_work: bool,
-    /// The work of the last step.
     pub(super) work: StepCostCounters,
     pub(super) role: Role,
     pub(super) clients: DurusClientHandler,
@@ -110,6 +160,26 @@ impl Core {
         mem::swap(&mut self.cx.out, out);
         time::advance(now, &mut self.cx);
         self.cx.file.shelf().keep_reads(true);
+        self.on_input(input);
+        self.on_events();
+        match poll {
+            PollTiming::Now => self.poll(),
+            PollTiming::Later => self.has_more_work = true,
+        }
+        self.cx.file.shelf().keep_reads(false);
+        if let Some(end) = self.cx.ends() {
+            if self.cx.stopping.stopped().is_some() {
+                // The other nodes show the reason until the next process of this node reports, and replace a master at
+                // once.
+                self.send_heartbeats();
+            }
+            self.cx.out.push(end);
+        }
+        mem::swap(&mut self.cx.out, out);
+        self.work = work::take();
+    }
+
+    fn on_input(&mut self, input: Input) {
         let cx = &mut self.cx;
         match input {
             Input::Tick => {
@@ -163,25 +233,8 @@ impl Core {
             Input::Hold(_) => {}
             Input::Stop => stop::on_stop(cx),
         }
-        self.on_events();
-        match poll {
-            PollTiming::Now => self.poll(),
-            PollTiming::Later => self.has_more_work = true,
-        }
-        self.cx.file.shelf().keep_reads(false);
-        if let Some(end) = self.cx.ends() {
-            if self.cx.stopping.stopped().is_some() {
-                // The other nodes show the reason until the next process of this node reports, and replace a master at
-                // once.
-                self.send_heartbeats();
-            }
-            self.cx.out.push(end);
-        }
-        mem::swap(&mut self.cx.out, out);
-        self.work = work::take();
     }
 
-    /// Does `work` if this node is master.
     fn with_master(&mut self, work: impl FnOnce(&mut Master, &mut Context)) {
         if let Some(master) = self.role.master() {
             work(master, &mut self.cx);
@@ -199,11 +252,8 @@ impl Core {
     fn on_link(&mut self, link: LinkId, message: LinkMessage) {
         if let Some(link_message::Kind::Confirm(question)) = &message.kind {
             let reply = self.role.confirm_to_proxy(question, message.incarnation, &mut self.cx);
-            return self.cx.out.push(Action::on_link(
-                link,
-                0,
-                link_message::Kind::ConfirmReply(reply),
-            ));
+            let reply = link_message::Kind::ConfirmReply(reply);
+            return self.cx.out.push(Action::on_link(link, 0, reply));
         }
         if let Some((name, ping)) = self.proxies.as_ping(link, &message) {
             self.clients.count_proxy(link, name, ping, &self.cx);
@@ -236,83 +286,35 @@ impl Core {
         self.cx.file.generation()
     }
 
-    /// Polls every handler: first those for the replicated state, then data, then clients, and last the messages to
-    /// other nodes.
     fn poll(&mut self) {
-        const POLLS: [fn(&mut Core); 24] = [
-            |core| local_file::poll_durable(&mut core.cx),
-            Core::poll_raft,
-            |core| voter::poll_rollback_check(&mut core.cx),
-            |core| voter::poll_new_disk(&mut core.cx),
-            |core| voter::poll_barrier(&mut core.cx),
-            |core| voter::poll_rejoins(&mut core.cx),
-            |core| voter::poll_outdated(&mut core.cx),
-            |core| members::poll_removed(&mut core.cx),
-            |core| members::poll_connections(&mut core.cx),
-            |core| {
-                if !core.reconstruction.needs_old_file(&core.cx) {
-                    core.generations.poll_rebase(&mut core.cx);
-                }
-            },
-            |core| core.generations.poll_pack(core.role.mastership(), &mut core.cx),
-            |core| core.generations.poll_generations(&mut core.cx),
-            |core| core.scrub.poll_scrub(core.generations.is_moving(), &mut core.cx),
-            |core| {
-                if let Some(master) = core.role.master() {
-                    master.poll(core.generations.is_fetching_tail(), &mut core.cx);
-                }
-            },
-            |core| core.clients.poll_requests(&mut core.cx),
-            |core| {
-                let files = |extent, cx: &Context| core.generations.given(extent, cx);
-                core.copies.poll_lists(&files, &mut core.cx);
-            },
-            |core| {
-                core.proxies
-                    .poll_expiry(core.role.as_master().and_then(Master::root_blocker), &mut core.cx)
-            },
-            |core| local_file::poll_losses(&mut core.cx),
-            |core| {
-                if core.admin.has_open() {
-                    let own = full_heartbeat(core);
-                    core.admin.poll_admin(&own, &mut core.cx);
-                }
-            },
-            Core::poll_leader,
-            |core| {
-                if let Some(slave) = core.role.slave() {
-                    slave.give_up_tail(&mut core.cx);
-                }
-            },
-            |core| core.reconstruction.poll_reconstruction(&mut core.cx),
-            |core| core.repair.poll_repair(&mut core.cx),
-            |core| {
-                let scrub = ScrubFindings::new(core.scrub.is_owed(), core.scrub.fatal());
-                core.indexer.poll_index(scrub, core.generations.is_moving(), &mut core.cx);
-            },
-        ];
         // Each pass can make the next one possible.
-        self.has_more_work = (0..PASSES_MAX).all(|_| {
+        for _ in 0..PASSES_MAX {
             for poll in POLLS {
                 poll(self);
                 self.on_events();
             }
             let has_delivered = self.poll_loopback();
-            self.cx.raft.take_proposed() || has_delivered
-        });
+            let has_proposed = self.cx.raft.take_proposed();
+            self.has_more_work = has_proposed || has_delivered;
+            if !self.has_more_work {
+                break;
+            }
+        }
         self.proxies.poll(self.clients.is_serving(), self.clients.is_counting(), &mut self.cx);
-        self.role.poll_transfer(&mut self.cx);
+        self.cx.file.forget_stale_incoming();
+        self.with_master(Master::note_opening_progress);
         local_file::measure_space(0, &mut self.cx);
         self.role.poll_awaited_space(&mut self.cx);
         self.file_checker.poll_file_check(&mut self.cx);
-        self.poll_heartbeats();
+        if self.heartbeats.poll(&mut self.cx) {
+            self.send_heartbeats();
+        }
         stop::poll_stop(&mut self.cx);
         // No event is left for the next step.
         self.on_events();
         local_file::assert_frontiers(&self.cx);
     }
 
-    /// Makes the decisions of the Raft leader.
     fn poll_leader(&mut self) {
         if self.leader.is_due(&mut self.cx) {
             let own = own_heartbeat(self);
@@ -320,7 +322,6 @@ impl Core {
         }
     }
 
-    /// Delivers the events that the handlers have emitted.
     pub(super) fn on_events(&mut self) {
         while let Some(event) = self.cx.next_event() {
             let cx = &mut self.cx;
@@ -356,9 +357,9 @@ impl Core {
                 }
                 Event::VerifyAgain => self.scrub.verify_again(),
                 Event::Reported(from, report) => self.leader.on_report(from, *report),
-                Event::PromoteAsked(asked, epoch) => self.leader.ask_promote(asked, epoch, cx),
-                Event::HoldCommits(transfer_target) => {
-                    self.with_master(|master, cx| master.hold_commits(transfer_target, cx))
+                Event::PromoteAsked(request, epoch) => self.leader.ask_promote(request, epoch, cx),
+                Event::HoldCommits(slave) => {
+                    self.with_master(|master, cx| master.hold_commits(slave, cx))
                 }
                 Event::NotRegistered(epoch) => self.clients.on_not_registered(epoch),
                 Event::EndHold => self.with_master(|master, _| master.end_hold()),
@@ -366,7 +367,6 @@ impl Core {
         }
     }
 
-    /// A request of an administrator or a tool.
     fn on_request(&mut self, request: u64, message: AdminRequest) {
         let cx = &mut self.cx;
         let reply = match handler_of(&message) {
@@ -382,10 +382,8 @@ impl Core {
             }
             AdminHandlerKind::Copies => {
                 let files = |extent, cx: &Context| self.generations.given(extent, cx);
-                return self
-                    .copies
-                    .on_copying(request, &message, &files, cx)
-                    .expect("the request is about files");
+                let handled = self.copies.on_copying(request, &message, &files, cx);
+                return handled.expect("the request is about files");
             }
             AdminHandlerKind::AnyNode | AdminHandlerKind::Leader => {
                 let own = status_heartbeat(self);
@@ -469,7 +467,7 @@ impl Core {
     fn route(&mut self, from: NodeId, message: PeerMessage) {
         let Some(kind) = message.kind else { return };
         let cx = &mut self.cx;
-        let refused = match kind {
+        let outcome = match kind {
             Kind::Raft(message) => consensus::on_raft_message(from, message, cx),
             Kind::Beat(beat) => heartbeats::on_heartbeat(from, *beat, cx),
             Kind::Pulse(_) | Kind::Keepalive(_) => Ok(()),
@@ -527,7 +525,7 @@ impl Core {
                 .map(|reply| self.on_reply(from, reply))
                 .map_err(BadMessage::from),
         };
-        self.cx.note_refused(from, refused);
+        self.cx.note_refused(from, outcome);
     }
 
     fn on_reply(&mut self, from: NodeId, reply: requests::ReplyEnvelope) {
@@ -542,9 +540,9 @@ impl Core {
     }
 
     fn poll_loopback(&mut self) -> bool {
-        let mut any = false;
+        let mut has_delivered = false;
         while let Some(message) = self.cx.next_loopback() {
-            any = true;
+            has_delivered = true;
             let me = self.cx.setup.id;
             match message {
                 LoopbackMessage::Message(message) => self.route(me, message),
@@ -557,7 +555,7 @@ impl Core {
             }
             self.on_events();
         }
-        any
+        has_delivered
     }
 
     fn on_peer_up(&mut self, peer: NodeId) {
@@ -576,14 +574,6 @@ impl Core {
         if is_news {
             self.cx.raft.driver_mut().report_unreachable(peer);
             self.cx.heartbeat_soon();
-        }
-    }
-
-    // ---- heartbeats ----
-
-    fn poll_heartbeats(&mut self) {
-        if self.heartbeats.poll(&mut self.cx) {
-            self.send_heartbeats();
         }
     }
 

@@ -69,7 +69,6 @@ use crate::work::StepCostCounters;
 
 /// How many of the newest transactions the start reads again, to recognise repeated commits.
 const REMEMBER_SEQS: u64 = 50_000;
-/// How many bytes of these transactions are read at most.
 const REMEMBER_BYTES: u64 = 256 << 20;
 
 mod by_index;
@@ -185,7 +184,6 @@ pub fn start_with(
     Ok((assemble(setup, parts, now, log)?, raft_log))
 }
 
-/// The data file, as the start has opened it.
 struct OpenedDataFile {
     shelf: Shelf,
     /// Known if the file was opened by its saved index.
@@ -229,7 +227,6 @@ fn open_data(
     Ok(OpenedDataFile { shelf, checker, reconstructed })
 }
 
-/// What the start has read from the disk.
 struct StateFromDisk {
     shelf: Shelf,
     checker: CommitChecker,
@@ -303,7 +300,7 @@ fn assemble(
 /// Takes the file of a core that has exited, if the file is exactly as the start verified it and no job can still be
 /// using it. That is the case when a node finds at its start that its disk is an older copy.
 pub fn untouched_file(core: Core) -> Option<Shelf> {
-    core.cx.file.into_untouched().filter(|_| core.cx.jobs.has_begun_none())
+    if core.cx.jobs.has_begun_none() { core.cx.file.into_untouched() } else { None }
 }
 
 /// Rewrites and syncs what may not be on the disk, so that the whole file counts as durable. `ended`: the sync marker
@@ -341,11 +338,10 @@ fn write_again(
 
 /// Removes bases that the previous process was building. This is durable with the next sync of the directory.
 fn remove_unfinished(disk: &dyn Disk) -> Result<(), DiskError> {
-    let names = disk.list()?;
-    names
-        .iter()
-        .filter(|name| generations::is_building(name))
-        .try_for_each(|name| disk.remove(name))
+    for name in disk.list()?.iter().filter(|name| generations::is_building(name)) {
+        disk.remove(name)?;
+    }
+    Ok(())
 }
 
 fn members(setup: &Setup) -> Result<Vec<Member>, StartError> {

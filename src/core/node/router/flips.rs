@@ -45,11 +45,8 @@ impl Core {
             "base_hash" => %shelf.base_hash(), "removed" => removed.len());
         let from = self.cx.file.generation();
         local_file::take_file(shelf, durable, &mut self.cx);
-        self.proxies.on_flipped(
-            from,
-            Some(&removed).filter(|_| continues && self.clients.is_serving()),
-            &self.cx,
-        );
+        let for_proxies = (continues && self.clients.is_serving()).then_some(&removed);
+        self.proxies.on_flipped(from, for_proxies, &self.cx);
         self.scrub.scrubbed(&mut self.cx);
         self.generations.on_flipped(&mut self.cx);
         self.clients.on_flipped(from, &mut self.cx);

@@ -24,7 +24,6 @@ pub(super) fn status_heartbeat(core: &Core) -> Beat {
     beat
 }
 
-/// The heartbeat with the report for people and scripts.
 pub fn full_heartbeat(core: &Core) -> Beat {
     let cx = &core.cx;
     let mut report = heartbeats::report(cx);

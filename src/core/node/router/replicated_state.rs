@@ -21,8 +21,11 @@ impl Core {
             if polled.is_empty() {
                 break;
             }
-            if let Some(snapshot) = polled.restore {
-                self.restore_control(&snapshot);
+            if let Some(snapshot) = polled.restore
+                && let Some(before) = consensus::restore_control(&snapshot, &mut self.cx)
+            {
+                self.admin.on_log_skipped(&mut self.cx);
+                self.on_control_changed(&before);
             }
             for (index, command) in polled.committed {
                 self.apply_command(index, &command);
@@ -34,13 +37,6 @@ impl Core {
         }
         consensus::compact_raft(&mut self.cx);
         consensus::poll_member_up(&mut self.cx);
-    }
-
-    fn restore_control(&mut self, snapshot: &[u8]) {
-        if let Some(before) = consensus::restore_control(snapshot, &mut self.cx) {
-            self.admin.on_log_skipped(&mut self.cx);
-            self.on_control_changed(&before);
-        }
     }
 
     pub(in crate::node) fn apply_command(&mut self, index: u64, bytes: &[u8]) {

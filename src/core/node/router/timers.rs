@@ -1,17 +1,17 @@
 //! Calculates when the core must be called although there is no input.
 
 use super::Core;
-use crate::node::state::{local_file, voter};
+use crate::node::state::{consensus, local_file};
 
 /// Returns when a timer is due, in microseconds of the monotonic clock. None if there is nothing to wait for.
 type Deadline = fn(&Core) -> Option<u64>;
 
 /// All timers, each with the shortest time until the next call, in microseconds. That pause keeps work that is due but
 /// cannot be done yet from being retried at once.
-const TIMERS: [(Deadline, u64); 18] = [
+const TIMERS: [(Deadline, u64); 16] = [
     (|core| core.has_more_work.then_some(0), 0),
     (|core| Some(core.cx.raft.tick_due_us()), 0),
-    (|core| core.cx.raft.campaign_due_us().filter(|_| !voter::is_silent(&core.cx)), 0),
+    (|core| consensus::next_campaign_us(&core.cx), 0),
     (|core| Some(core.heartbeats.due_us(&core.cx)), 0),
     (|core| core.cx.peers.health().watch_due_us(), 0),
     (|core| core.clients.due_us(&core.cx), 0),
@@ -19,9 +19,7 @@ const TIMERS: [(Deadline, u64); 18] = [
     (|core| core.role.as_master()?.is_preparing().then_some(0), 0),
     (|core| core.clients.requests_due_us(), 1000),
     (|core| local_file::follow_due_us(&core.cx), 1000),
-    (|core| core.role.as_master()?.handover_due_us(), 1000),
-    (|core| core.role.as_master()?.turn_due_us(), 1000),
-    (|core| core.role.as_master()?.first_root_due_us(), 1000),
+    (|core| core.role.as_master()?.waiting_clients_due_us(), 1000),
     (|core| core.role.as_master()?.followers_due_us(&core.cx), 0),
     (|core| core.scrub.scrub_deadline_us(&core.cx), 5000),
     (|core| core.generations.fetch_deadline_us(), 5000),

@@ -14,7 +14,6 @@ use crate::storage::task::{CURRENT, RECOVERING};
 use crate::storage::{Disk, DiskError, DiskFile, set_aside, synced};
 use crate::types::Now;
 
-/// Bytes that are checked at a time.
 const PIECE: u64 = 1 << 20;
 
 /// Opens the current file, with a checker that knows its newest transactions. None if the whole file must be verified.
@@ -64,7 +63,6 @@ fn candidate(disk: &dyn Disk, bytes_min: u64) -> Result<Option<String>, DiskErro
     Ok((is_plain && disk.open(&name)?.len()? >= bytes_min).then_some(name))
 }
 
-/// Why an index is not used.
 #[derive(Debug, thiserror::Error)]
 enum IndexRejection {
     #[error("it is damaged, or belongs to another file")]

@@ -94,20 +94,34 @@ pub(super) fn open_current(
             node neither votes nor acknowledges"; "damage" => %damage, "bad_blocks" => blocks);
         return begin_anew(&**disk, promised, Some(&name), now);
     }
-    let (OpenedShelf { shelf, torn }, damage) = at(&name, opened)?;
+    let (opened, damage) = at(&name, opened)?;
+    cut_unverified_end(&**disk, opened, damage, promised, others, now, log)
+}
+
+/// Keeps aside what follows the verified part of the file, records a loss if that was damage, and cuts it off.
+fn cut_unverified_end(
+    disk: &dyn Disk,
+    OpenedShelf { shelf, torn }: OpenedShelf,
+    damage: Option<ShelfError>,
+    promised: Epoch,
+    others: bool,
+    now: Now,
+    log: &slog::Logger,
+) -> Result<Shelf, StartError> {
+    let name = shelf.name().to_owned();
     let generation = shelf.generation();
     let tip = shelf.tip();
     let file = shelf.file();
-    let noted = synced::noted(&**disk, generation)?;
+    let noted = synced::noted(disk, generation)?;
     let damage = check_file_end(&shelf, damage, noted, others, log)?;
-    let damage = damage.filter(|_| !mutant!(CorruptionCutAsTorn));
+    let damage = if !mutant!(CorruptionCutAsTorn) { damage } else { None };
     let what = if damage.is_some() || tip.offset < noted { "damaged" } else { "torn" };
     let keep_as = format!("orphans/{name}-{what}-at-{}-{}", tip.offset, now.wall_us);
     if let Some(torn) = &torn {
-        at(&name, Shelf::keep_torn(&**disk, &name, torn, &keep_as))?;
+        at(&name, Shelf::keep_torn(disk, &name, torn, &keep_as))?;
     }
     if let Some(damage) = &damage {
-        let blocks = bad_blocks(&**disk, &name);
+        let blocks = bad_blocks(disk, &name);
         slog::crit!(log, "the file is damaged: what is proved of it is used, the rest is kept aside; this node neither \
             votes nor acknowledges until it has everything again"; "damage" => %damage,
             "proved" => %tip, "bad_blocks" => blocks);
@@ -116,12 +130,8 @@ pub(super) fn open_current(
         let (end, bound) = how_far(&name, &*file, len, noted)?;
         let loss = LossBound { epoch: promised, generation, end, bound };
         let piece = torn.as_ref().map(|_| SetAsidePiece { offset: tip.offset, name: keep_as });
-        note_loss(
-            &**disk,
-            loss,
-            &DamagedFileAtStart { name: &name, generation, len, noted },
-            piece,
-        )?;
+        let found = DamagedFileAtStart { name: &name, generation, len, noted };
+        note_loss(disk, loss, &found, piece)?;
     } else if tip.offset < noted {
         let ends = match torn {
             Some(_) => "ends inside its last transaction: cut there, the piece is kept",
@@ -139,7 +149,7 @@ pub(super) fn open_current(
     file.truncate(torn.offset)?;
     file.sync()?;
     drop((shelf, file));
-    let OpenedShelf { shelf, torn } = at(&name, Shelf::open(&**disk, &name))?;
+    let OpenedShelf { shelf, torn } = at(&name, Shelf::open(disk, &name))?;
     match torn {
         None => Ok(shelf),
         Some(torn) => Err(StartError::Setup(format!("{name} is torn again at {}", torn.offset))),
@@ -196,12 +206,10 @@ fn lacks_a_sector(file: &dyn DiskFile, tip: &Tip) -> Result<bool, DiskError> {
     Ok(false)
 }
 
-/// A damaged file, as this start has found it.
 struct DamagedFileAtStart<'a> {
     name: &'a str,
     generation: Generation,
     len: u64,
-    /// The offset up to which the file was noted as synced.
     noted: u64,
 }
 
@@ -234,8 +242,8 @@ fn unused_name(disk: &dyn Disk, name: &str) -> Result<Option<String>, DiskError>
         return Ok(None);
     };
     let first = pieces.swap_remove(0);
-    let is_it = file == name && first.offset == 0 && disk.open(name)?.len()? == end;
-    Ok((is_it && !disk.exists(&first.name)?).then_some(first.name))
+    let is_whole_file = file == name && first.offset == 0 && disk.open(name)?.len()? == end;
+    Ok((is_whole_file && !disk.exists(&first.name)?).then_some(first.name))
 }
 
 /// Puts a damaged file aside, if a start was interrupted after it had made the blank file current.
@@ -279,7 +287,6 @@ fn open_with_bad_base(
     Ok(Some(shelf))
 }
 
-/// Which blocks do not match the file's table of checksums, for the log.
 fn bad_blocks(disk: &dyn Disk, name: &str) -> String {
     match disk.open(name).and_then(|file| file.bad_blocks()) {
         Ok(Some(bad)) => bad.to_string(),
@@ -303,8 +310,8 @@ fn begin_anew(
     if let Some(name) = damaged {
         // An imported file has the name of the first generation, whatever its generation is.
         let noted = synced::read(disk)?.map(|note| note.generation).filter(|noted| noted.0 > 0);
-        let generation = generation_of(name).filter(|_| name != FIRST).or(noted);
-        let generation = generation.unwrap_or(Generation(1));
+        let named = if name == FIRST { None } else { generation_of(name) };
+        let generation = named.or(noted).unwrap_or(Generation(1));
         let file = disk.open(name)?;
         let len = file.len()?;
         let noted = synced::noted(disk, generation)?;

@@ -20,7 +20,6 @@ use crate::storage::task::{CURRENT, generation_of};
 use crate::storage::{Disk, DiskFile, synced};
 use crate::types::Epoch;
 
-/// Bytes that are compared at once.
 const PIECE: usize = 1 << 20;
 
 /// Finds the file that the link pointed to, and recreates the link durably. None if it is not certain which file that
@@ -38,12 +37,10 @@ pub(super) fn find(
     } else {
         the_only_one(disk, &names, promised)?
     };
-    let Some(name) = found else {
-        return if copied {
-            Err(StartError::Copied(name_for_current(disk, &names)))
-        } else {
-            Ok(None)
-        };
+    let name = match found {
+        Some(name) => name,
+        None if copied => return Err(StartError::Copied(name_for_current(disk, &names))),
+        None => return Ok(None),
     };
     slog::warn!(log, "the link to the current file was missing; it was created again, since its target is certain";
         "link" => CURRENT, "file" => &name);

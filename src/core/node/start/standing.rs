@@ -11,7 +11,6 @@ use crate::storage::task::{AMNESIAC, CONFIRMED, RECOVERING};
 use crate::storage::{Disk, DiskError, promise};
 use crate::types::{Epoch, Now, Tip};
 
-/// `REMEDY` for the only node of a cluster.
 const ALONE: &str = "This is the only node of the cluster: put raft-a.log or raft-b.log back as they were when the \
     node last ran. No object is lost: current.durus is a Durus file, which stock Durus opens";
 
@@ -31,7 +30,7 @@ pub(super) fn voter(
     put_back::forget(disk)?;
     // The node acts on the record of the loss from now on, so that record must be durable.
     recovering.map_or(Ok(()), |loss| loss::write(disk, loss))?;
-    let recovering = recovering.filter(|_| !mutant!(LossForgotten));
+    let recovering = if !mutant!(LossForgotten) { recovering } else { None };
     let quarantined = quarantine_at_start(disk, lost, others)?;
     let amnesiac = disk.exists(AMNESIAC)? && !mutant!(AmnesiaForgotten);
     let rollback_confirmed = amnesiac && disk.exists(CONFIRMED)?;
@@ -87,20 +86,15 @@ fn quarantine_at_start(
     others: bool,
 ) -> Result<Option<Quarantine>, DiskError> {
     let what_to_do = if others { REMEDY } else { ALONE };
-    if let Some(why) = &lost.raft_log {
-        return Ok(forgotten(format!(
+    let why = match &lost.raft_log {
+        Some(why) => format!(
             "its Raft log (raft-a.log and raft-b.log) {why}: the node can't know what it has voted for and \
              acknowledged. {what_to_do}"
-        )));
-    }
-    let amnesiac = disk.exists(AMNESIAC)? && !mutant!(AmnesiaForgotten);
-    Ok(if amnesiac {
-        forgotten(format!("this disk does not hold what this node has promised. {REMEDY}"))
-    } else {
-        None
-    })
-}
-
-fn forgotten(why: String) -> Option<Quarantine> {
-    Some(Quarantine { cause: QuarantineCause::Forgotten.into(), why })
+        ),
+        None if disk.exists(AMNESIAC)? && !mutant!(AmnesiaForgotten) => {
+            format!("this disk does not hold what this node has promised. {REMEDY}")
+        }
+        None => return Ok(None),
+    };
+    Ok(Some(Quarantine { cause: QuarantineCause::Forgotten.into(), why }))
 }

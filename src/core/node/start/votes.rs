@@ -13,12 +13,10 @@ use crate::types::Epoch;
 
 /// What the Raft log and the files beside it say about this node's part in the cluster.
 pub(super) struct RecoveredVotingState {
-    /// The content of the Raft log.
     pub recovered: OpenedLogContent,
     /// The members in the configuration, with which Raft began.
     pub founders: Vec<Member>,
     pub lost: MissingFiles,
-    /// The cluster has other members.
     pub others: bool,
     /// Nothing shows that this disk has ever taken part in a cluster.
     pub is_new: bool,
@@ -94,8 +92,7 @@ pub(super) fn read_promise(disk: &dyn Disk, lost: &mut MissingFiles) -> Result<E
         }
         read => read?,
     };
-    let promised = promised.filter(|_| !mutant!(PromiseForgotten));
-    Ok(promised.unwrap_or(Epoch(0)))
+    Ok(if !mutant!(PromiseForgotten) { promised.unwrap_or(Epoch(0)) } else { Epoch(0) })
 }
 
 /// Creates an empty Raft log. The marker file is written first: a new log must never be mistaken for one that remembers
@@ -135,7 +132,7 @@ pub(super) struct MissingFiles {
     pub promise: bool,
 }
 
-/// Finds out what is missing, before anything is created. See the table at the beginning of this file.
+/// Finds out what is missing, before anything is created. See the table in `node::start`.
 fn find_lost(disk: &dyn Disk, born: bool) -> Result<MissingFiles, DiskError> {
     let promised = disk.exists(promise::NAME)?;
     let used = born || promised || disk.read_link(CURRENT)?.is_some() || disk.exists(CURRENT)?;

@@ -27,10 +27,8 @@ pub struct ArchiveReportState {
 }
 
 fn peers(cx: &Context) -> impl Iterator<Item = &NodeReport> {
-    cx.control
-        .members()
-        .filter_map(|member| cx.peers.health().beat(member.id))
-        .map(|beat| beat.report())
+    let beats = cx.control.members().filter_map(|member| cx.peers.health().beat(member.id));
+    beats.map(|beat| beat.report())
 }
 
 fn is_present(report: &ArchiveReport, cx: &Context) -> bool {
@@ -42,14 +40,10 @@ fn own_report(cx: &Context) -> Option<&ArchiveReport> {
     cx.archive.report.as_ref().map(|(report, _)| report).filter(|report| is_present(report, cx))
 }
 
-/// The report of the node that has advanced the present archive furthest.
 pub fn newest_report(cx: &Context) -> Option<&ArchiveReport> {
-    let others = peers(cx)
-        .filter_map(|report| report.archive.as_ref())
-        .filter(|report| is_present(report, cx));
-    others
-        .chain(own_report(cx))
-        .max_by_key(|report| (report.generation, report.seq, report.wall_us))
+    let others = peers(cx).filter_map(|report| report.archive.as_ref());
+    let reports = others.filter(|report| is_present(report, cx)).chain(own_report(cx));
+    reports.max_by_key(|report| (report.generation, report.seq, report.wall_us))
 }
 
 /// Whether this node has recently failed to archive, so that another node should be the archiver.

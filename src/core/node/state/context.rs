@@ -26,7 +26,6 @@ use crate::types::{NodeId, Now};
 #[derive(Debug)]
 pub struct BadMessage(String);
 
-/// Returns the error that refuses a message for the reason `why`.
 pub fn bad<T>(why: impl ToString) -> HandlerResult<T> {
     Err(BadMessage(why.to_string()))
 }
@@ -80,11 +79,9 @@ pub struct Context {
 /// State that only `Context` itself uses.
 #[derive(Default, Serialize, Deserialize)]
 pub struct ContextPendingWork {
-    /// Messages from this node to itself.
     loopback: VecDeque<LoopbackMessage>,
     /// There is news that other nodes wait for: the next heartbeat is sent early.
     heartbeat_soon: bool,
-    /// The controller must run again, if this node is the Raft leader.
     decide_soon: bool,
     events: VecDeque<Event>,
     exited: bool,
@@ -102,7 +99,6 @@ pub enum LoopbackMessage {
 
 /// The action that makes this process exit, and its place among the queued actions.
 struct PendingExit {
-    /// The number of actions that were queued before the exit.
     after: usize,
     action: Action,
 }
@@ -118,7 +114,6 @@ impl Context {
         }
     }
 
-    /// Sends a session's request to the master.
     pub fn ask(&mut self, master: NodeId, request: RequestEnvelope) {
         self.peers.flow_mut().on_request(self.now);
         if master == self.setup.id {
@@ -172,7 +167,6 @@ impl Context {
         self.own.decide_soon = true;
     }
 
-    /// Whether the controller must run. Clears the flag.
     pub fn take_decide_soon(&mut self) -> bool {
         std::mem::take(&mut self.own.decide_soon)
     }
@@ -195,14 +189,13 @@ impl Context {
         self.end_with(Action::Exit { reason: reason.to_string(), failed });
     }
 
-    /// Makes this process exit, and restarts the node.
     pub fn start_again(&mut self, reason: &str) {
         self.end_with(Action::StartAgain { reason: reason.to_string() });
     }
 
     fn end_with(&mut self, action: Action) {
-        let first = !std::mem::replace(&mut self.own.exited, true);
-        if first {
+        if !self.own.exited {
+            self.own.exited = true;
             self.own.end = Some(PendingExit { after: self.out.len(), action });
         }
     }

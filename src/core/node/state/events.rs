@@ -56,7 +56,6 @@ pub struct RebasedFile {
     pub durable: Tip,
     /// Objects that the pack has removed. None if the base was fetched, since a fetched base does not record them.
     pub removed: Option<RoaringTreemap>,
-    /// The base was built here instead of fetched.
     pub built: bool,
     /// The base continues the old file. If not, the old data was never part of the cluster's history: the file was
     /// blank, or had another history.

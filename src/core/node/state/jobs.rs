@@ -8,7 +8,6 @@ use crate::node::state::{Action, Context, DamageRelevance, local_file, stop};
 use crate::pack::{Job, JobError, JobOutcome};
 use crate::shelf::ShelfError;
 
-/// Why a job was started.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub enum JobPurpose {
     Generations(GenerationJob),
@@ -47,7 +46,6 @@ impl From<GenerationJob> for JobPurpose {
     }
 }
 
-/// A job that has ended.
 pub struct JobDone {
     pub job: u64,
     pub result: Result<JobOutcome, JobError>,
@@ -67,7 +65,6 @@ impl Jobs {
         self.begun == 0
     }
 
-    /// Returns a number for a new job.
     pub fn next_job(&mut self) -> u64 {
         self.begun += 1;
         self.begun

@@ -1,6 +1,5 @@
 //! What this node does when the members of the cluster change.
 
-use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 use packmaster_proto::control::command::Kind;
@@ -9,6 +8,7 @@ use packmaster_proto::control::{
     Beat, DiskReplaced, LossAccepted, Member as MemberMessage, MemberChange, MemberSet, OddityKind,
     PeerMessage,
 };
+use serde::{Deserialize, Serialize};
 
 use crate::control::{AUTOMATIC, Member, PROVISIONAL_ID_MIN};
 use crate::delays::NEWCOMER_MS;
@@ -42,9 +42,7 @@ pub struct UnconfirmedMembership {
     moved: BTreeMap<NodeId, ReportedMemberAddress>,
     /// The address of a second process that ran while the member answered. Only an administrator can move it there.
     twins: BTreeMap<NodeId, String>,
-    /// Newer members that other nodes have reported.
     hinted: BTreeMap<NodeId, MemberMessage>,
-    /// The shell has been told whom to connect to.
     connected: bool,
 }
 
@@ -57,9 +55,7 @@ pub struct UnexpectedMemberDisk {
     pub uuid: [u8; 16],
     /// The node remembers nothing that was promised under its id, so the disk can replace the known one.
     pub can_replace: bool,
-    /// The node has formed a cluster of its own.
     pub is_alone: bool,
-    /// When the last heartbeat from this disk arrived.
     pub heard: Now,
 }
 
@@ -69,7 +65,6 @@ pub struct ReportedMemberAddress {
     pub peer: String,
     /// The certificate of the process at this address proves that it is the member.
     pub certified: bool,
-    /// When the process last reported this address.
     pub heard: Now,
 }
 
@@ -78,7 +73,6 @@ impl UnconfirmedMembership {
     getters!(ref hinted: BTreeMap<NodeId, MemberMessage>);
     getters!(ref twins: BTreeMap<NodeId, String>);
 
-    /// A node that is no member wants to connect.
     fn on_newcomer(&mut self, member: MemberMessage, now: Now) {
         self.newcomers.retain(|_, (earlier, _)| earlier.name != member.name);
         self.newcomers.insert(NodeId(member.id), (member, now));
@@ -88,8 +82,8 @@ impl UnconfirmedMembership {
     }
 
     /// Notes a message that a member has sent from another disk than the cluster knows.
-    fn on_other_disk(&mut self, from: NodeId, uuid: [u8; 16], said: PeerMessage, now: Now) {
-        if let Some(MessageKind::Beat(beat)) = said.kind {
+    fn on_other_disk(&mut self, from: NodeId, uuid: [u8; 16], message: PeerMessage, now: Now) {
+        if let Some(MessageKind::Beat(beat)) = message.kind {
             let disk = UnexpectedMemberDisk {
                 uuid,
                 can_replace: beat.rejoins,
@@ -211,10 +205,8 @@ pub fn let_moved_in(cx: &mut Context) {
     let reason = "it reports that it has moved, and has its certificate".to_owned();
     let after = cx.control.members_changed();
     let asked_by = AUTOMATIC.to_owned();
-    consensus::propose(
-        Kind::MemberSet(MemberSet { node: id.0, asked_by, after, reason, change }),
-        cx,
-    );
+    let command = MemberSet { node: id.0, asked_by, after, reason, change };
+    consensus::propose(Kind::MemberSet(command), cx);
 }
 
 /// Restarts this node if the accepted loss names it: its sessions may have seen discarded commits, or wait for them.
@@ -233,14 +225,13 @@ pub fn other_disk(id: NodeId, cx: &Context) -> Option<UnexpectedMemberDisk> {
     (is_there && known != Some(disk.uuid)).then_some(*disk)
 }
 
-/// Whether the sender has a Raft log in which it is the only member.
 fn is_alone(beat: &Beat) -> bool {
     beat.views.is_empty() && !beat.rejoins && beat.promised > 0
 }
 
 /// Whether this other member considers itself the only member. It never corrects that by itself.
 pub fn believes_to_be_alone(id: NodeId, cx: &Context) -> bool {
-    let same_disk = || cx.peers.health().beat(id).is_some_and(is_alone) && peers::is_heard(id, cx);
+    let same_disk = || peers::live_heartbeat(id, cx).is_some_and(is_alone);
     other_disk(id, cx).map_or_else(same_disk, |disk| disk.is_alone)
 }
 
@@ -277,7 +268,9 @@ pub fn let_new_disk_in(own: &Beat, cx: &mut Context) {
             reason: "repair.replaced_disk is automatic".into(),
         })
     });
-    if let Some(replaced) = replaced.filter(|_| !cx.control.paused()) {
+    if let Some(replaced) = replaced
+        && !cx.control.paused()
+    {
         // The node reports its new disk again if this is refused.
         cx.members.other_disks.remove(&NodeId(replaced.node));
         consensus::propose(Kind::DiskReplaced(replaced), cx);
@@ -295,10 +288,8 @@ pub fn on_newcomer(member: MemberMessage, last_node: u64, cx: &mut Context) {
         && cx.raft.driver().is_up_to_date();
     if is_alone && last_node > cx.control.last_node().0 && cx.voter.quarantined().is_none() {
         // Only this node, the only voter, can have assigned the id `last_node`. So its disk has forgotten that.
-        voter::quarantine_amnesiac(
-            "another node of this cluster knows of members that were added later",
-            cx,
-        );
+        let why = "another node of this cluster knows of members that were added later";
+        voter::quarantine_amnesiac(why, cx);
         return cx.start_again("its directory is a copy from before the cluster grew");
     }
     let is_provisional = member.id >= PROVISIONAL_ID_MIN;
@@ -326,12 +317,10 @@ pub fn poll_connections(cx: &mut Context) {
 
 /// The Raft leader, unless it is silent or follows another one. A learner never campaigns, so Raft remembers its last
 /// leader for ever.
-fn present_leader(cx: &Context) -> Option<NodeId> {
+pub fn present_leader(cx: &Context) -> Option<NodeId> {
     let leads = |id: NodeId| cx.peers.health().beat(id).is_none_or(|beat| beat.raft_leader == id.0);
-    cx.raft
-        .driver()
-        .leader()
-        .filter(|id| *id == cx.setup.id || (peers::is_heard(*id, cx) && leads(*id)))
+    let leader = cx.raft.driver().leader()?;
+    (leader == cx.setup.id || (peers::is_heard(leader, cx) && leads(leader))).then_some(leader)
 }
 
 /// Another node has reported the members that it knows. Ids are never reused. So if this node's id is not among them,
@@ -363,12 +352,10 @@ fn on_hints(members: Vec<MemberMessage>, cx: &mut Context) {
 
 /// Whether the remaining voters know that this node no longer counts. Until then, they may need its vote to learn that.
 fn is_removal_known(cx: &Context) -> bool {
-    let heard = cx.control.raft_voters().into_iter().filter(|id| peers::is_heard(*id, cx));
-    let beats = heard.filter_map(|id| cx.peers.health().beat(id));
+    let beats = cx.control.raft_voters().into_iter().filter_map(|id| peers::live_heartbeat(id, cx));
     quorums::have_stored(beats, cx.control.members_changed())
 }
 
-/// Exits if this node was removed from the cluster.
 pub fn poll_removed(cx: &mut Context) {
     let me = cx.setup.id;
     let is_gone = cx.control.applied() > 0
@@ -384,6 +371,10 @@ pub fn poll_removed(cx: &mut Context) {
     if is_gone && !cx.is_exited() {
         cx.exit(REMOVED, false);
     }
+}
+
+pub fn other_data_members(cx: &Context) -> Vec<NodeId> {
+    cx.control.data_members().map(|member| member.id).filter(|id| *id != cx.setup.id).collect()
 }
 
 /// Whether this node votes in Raft only. Its data file stays empty.

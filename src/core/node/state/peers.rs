@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use packmaster_proto::control::peer_message::Kind;
-use packmaster_proto::control::{CertificateReport, EnrolmentReport, PeerMessage, Pulse};
+use packmaster_proto::control::{Beat, CertificateReport, EnrolmentReport, PeerMessage, Pulse};
 use packmaster_proto::replication::Register;
 use serde::{Deserialize, Serialize};
 
@@ -46,9 +46,8 @@ pub struct Peers {
 
 impl Peers {
     pub fn new(ids: impl Iterator<Item = NodeId>, now: Now) -> Peers {
-        let health = PeerHealthTable::new(ids, now);
         Peers {
-            health,
+            health: PeerHealthTable::new(ids, now),
             flow: StallDetector::default(),
             checked: flow::StallCheckResult::default(),
             claims: PeerClaimCounter::default(),
@@ -66,8 +65,7 @@ impl Peers {
         now.since_ms(*self.listens_since.get_or_insert(now))
     }
 
-    getters!(as_ref certificate: CertificateReport);
-    getters!(as_ref enrolment: EnrolmentReport);
+    getters!(as_ref certificate: CertificateReport, enrolment: EnrolmentReport);
     getters!(ref health: PeerHealthTable, claims: PeerClaimCounter, disbelieved: PeerOddityLog);
     getters!(ref awaited: BTreeMap<NodeId, Seq>);
 
@@ -124,11 +122,8 @@ pub fn on_message(from: NodeId, message: &PeerMessage, cx: &mut Context) {
 
 /// Sends a silent master a pulse that asks for an answer, and reports to the other nodes if the master is overdue.
 pub fn watch_master(cx: &mut Context) {
-    let master = cx
-        .control
-        .master()
-        .map(|(id, _)| id)
-        .filter(|id| *id != cx.setup.id && cx.control.is_open());
+    let master = cx.control.master().map(|(id, _)| id);
+    let master = master.filter(|id| *id != cx.setup.id && cx.control.is_open());
     let is_cheap = cx.settings.durability != Durability::Local && cx.control.pack().is_none();
     match cx.peers.health.watch_master(master, is_cheap, &cx.setup.timing, cx.now).zip(master) {
         Some((WatchAction::Ask, master)) => {
@@ -168,8 +163,7 @@ pub fn followed_master(cx: &Context) -> Option<(Epoch, NodeId)> {
 /// Whether the numbers in the master's answer are plausible. A session waits for the transaction that the answer names.
 /// So an implausible answer is ignored, and the request is repeated.
 pub fn is_plausible_answer(from: NodeId, answer: &MasterAnswer, cx: &mut Context) -> bool {
-    let written = cx.peers.health.beat(from).map_or(0, |beat| beat.written_seq);
-    let known = written.max(cx.file.tip().seq.0);
+    let known = newest_known_seq(from, cx);
     let number = match answer {
         MasterAnswer::Synced(seq)
         | MasterAnswer::Turn(TurnGrant { seq, .. })
@@ -202,6 +196,16 @@ pub fn on_certificate(mut report: CertificateReport, cx: &mut Context) {
 pub fn reaches_master(master: NodeId, cx: &Context) -> bool {
     let is_overdue = cx.setup.timing.stall_ms.is_some() && cx.peers.health.is_overdue(master);
     (master == cx.setup.id || is_heard(master, cx)) && !is_overdue && !cx.peers.checked.is_cut_off
+}
+
+/// The last heartbeat of a peer that `is_heard`.
+pub fn live_heartbeat(peer: NodeId, cx: &Context) -> Option<&Beat> {
+    if is_heard(peer, cx) { cx.peers.health.beat(peer) } else { None }
+}
+
+/// The newest transaction that this node has, or that the peer has reported as written.
+pub fn newest_known_seq(peer: NodeId, cx: &Context) -> u64 {
+    cx.peers.health.beat(peer).map_or(0, |beat| beat.written_seq).max(cx.file.tip().seq.0)
 }
 
 /// Whether the peer was heard from recently, and its port does not refuse connections.

@@ -26,11 +26,6 @@ pub fn disk_task_ms(cx: &Context) -> u64 {
 
 fn of_cluster(own: Option<NodeSpeed>, cx: &Context) -> ClusterSpeed {
     let own = (cx.setup.id, own.unwrap_or_default());
-    ClusterSpeed::in_cluster(
-        own,
-        &cx.control,
-        cx.peers.health(),
-        cx.setup.timing.silence_ms,
-        cx.now,
-    )
+    let silence_ms = cx.setup.timing.silence_ms;
+    ClusterSpeed::in_cluster(own, &cx.control, cx.peers.health(), silence_ms, cx.now)
 }

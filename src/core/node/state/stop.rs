@@ -13,7 +13,6 @@ use crate::types::Now;
 /// Why this process is about to exit.
 #[derive(Default, Serialize, Deserialize)]
 pub struct Shutdown {
-    /// When this process was asked to stop.
     leaving: Option<Now>,
     /// Why and when the disk has stopped this process, for the other nodes.
     stopped: Option<String>,
@@ -49,11 +48,10 @@ pub fn poll_stop(cx: &mut Context) {
     }
     if may_wait && cx.raft.driver().is_leader() {
         // While leadership is being transferred, nothing can be proposed. So the target must be alive.
-        let transfer_target = cx.control.master().map(|(master, _)| master);
-        if let Some(transfer_target) =
-            transfer_target.filter(|transfer_target| peers::is_heard(*transfer_target, cx))
+        if let Some((master, _)) = cx.control.master()
+            && peers::is_heard(master, cx)
         {
-            cx.raft.driver_mut().transfer_leader(transfer_target);
+            cx.raft.driver_mut().transfer_leader(master);
         }
         return;
     }

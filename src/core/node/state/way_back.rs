@@ -29,9 +29,8 @@ pub fn kept(cx: &Context) -> Vec<PreRestoreFiles> {
     }
     let record = |number| {
         let known = cx.control.generation_record(Generation(number))?;
-        let cut_seq = known.cut_seq.0;
         let since_wall_us = known.since_wall_us;
-        Some(GenerationRecord { cut_seq, since_wall_us, ..Default::default() })
+        Some(GenerationRecord { cut_seq: known.cut_seq.0, since_wall_us, ..Default::default() })
     };
     way_back::ways_back(cx.control.restores(), record, released(cx), cx.clock.ages_us())
 }

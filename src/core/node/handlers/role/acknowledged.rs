@@ -24,13 +24,8 @@ impl Role {
 
 impl Master {
     /// With durability `local`, the master shows its own clients more than is committed.
-    fn visible(&self, cx: &Context) -> Seq {
+    pub(super) fn visible(&self, cx: &Context) -> Seq {
         cx.file.committed().max(cx.acknowledged.upto())
-    }
-
-    /// The answer to a sync. It covers every commit that clients of the asking node may already have seen.
-    pub fn synced_to(&self, asker: &RequestKey, cx: &Context) -> Seq {
-        if asker.is_of(cx.setup.id) { self.visible(cx) } else { cx.file.committed() }
     }
 
     fn answer_acknowledged(&mut self, cx: &mut Context) {
@@ -43,8 +38,6 @@ impl Master {
             send_answer(asker, MasterAnswer::Committed(seq), cx);
         }
     }
-
-    // ---- for the status ----
 
     /// Reports how long transactions have existed only on this master, and which voters commits are waiting for.
     pub fn put_durability(&self, report: &mut NodeReport, cx: &Context) {
@@ -66,24 +59,14 @@ impl Master {
         }
     }
 
-    /// Called before a commit is appended. If no other commit waits, the waiting time begins now.
-    pub fn note_waiting(&mut self, cx: &mut Context) {
-        if self.in_flight.is_empty() {
-            cx.acknowledged.begin_wait(cx.now);
-        }
-    }
-
-    // ---- the acknowledged position ----
-
     /// Advances the acknowledged position, and answers the commits that waited for it. Called when more is committed or
     /// locally durable, or when the setting `durability` has changed.
     pub fn advance_acknowledged(&mut self, cx: &mut Context) {
         if self.has_new_voters {
             return;
         }
-        let mark =
-            self.quorum.acknowledged(cx.settings.durability, cx.setup.id).unwrap_or_default();
-        cx.acknowledged.advance(mark, cx.now);
+        let seq = self.quorum.acknowledged(cx.settings.durability, cx.setup.id).unwrap_or_default();
+        cx.acknowledged.advance(seq, cx.now);
         local_file::note_alone(cx);
         cx.emit(Event::Committed);
         self.answer_acknowledged(cx);
@@ -92,8 +75,7 @@ impl Master {
 
 /// The newest transaction that may be acknowledged to the client behind this request.
 pub(super) fn acknowledged_for(asker: &RequestKey, cx: &Context) -> Seq {
-    let elsewhere = !asker.is_of(cx.setup.id);
-    if elsewhere && !mutant!(LocalToldElsewhere) {
+    if !asker.is_of(cx.setup.id) && !mutant!(LocalToldElsewhere) {
         cx.acknowledged.upto().min(cx.file.committed())
     } else {
         cx.acknowledged.upto()

@@ -43,15 +43,6 @@ fn identify(id: NodeId, cx: &Context) -> Option<Voter> {
 }
 
 impl Master {
-    /// A node asks for the committed position. `sender_confirms`: the node's request also confirms this epoch.
-    pub(super) fn on_sync(&mut self, asker: RequestKey, sender_confirms: bool, cx: &mut Context) {
-        if sender_confirms && self.confirm.is_majority_with(asker.node) {
-            self.answer_synced(vec![asker], cx);
-        } else {
-            self.confirm.ask(asker);
-        }
-    }
-
     fn position_for(
         &self,
         question: &proxy::Confirm,
@@ -75,20 +66,15 @@ impl Master {
         })
     }
 
-    /// Asks the voters to confirm this mastership if reads wait for that.
     pub fn poll_confirm(&mut self, cx: &mut Context) {
-        let now = cx.now;
-        let boot = cx.setup.boot;
-        let round = match self.confirm.begin() {
-            Some(round) => Some(round),
-            None => self.confirm.pending().filter(|_| self.confirm_sent.is_due(ASK_AGAIN_MS, now)),
-        };
-        if let Some(round) = round {
-            self.confirm_sent = RetryTimer::since(now);
-            let confirm = pb::Confirm { epoch: self.epoch.0, boot: boot.0, round };
-            let voters: Vec<NodeId> = self.followers.keys().copied().collect();
-            for voter in voters {
-                cx.send(voter, Kind::Confirm(confirm));
+        let is_new_round = self.confirm.begin().is_some();
+        if let Some(round) = self.confirm.pending()
+            && (is_new_round || self.confirm_sent.is_due(ASK_AGAIN_MS, cx.now))
+        {
+            self.confirm_sent = RetryTimer::since(cx.now);
+            let confirm = pb::Confirm { epoch: self.epoch.0, boot: cx.setup.boot.0, round };
+            for voter in self.followers.keys() {
+                cx.send(*voter, Kind::Confirm(confirm));
             }
         }
         let done = self.confirm.done();
@@ -101,17 +87,17 @@ impl Master {
         reply: pb::ConfirmReply,
         cx: &mut Context,
     ) -> HandlerResult {
-        let boot = cx.setup.boot;
-        if (reply.epoch, reply.boot) == (self.epoch.0, boot.0) {
+        if reply.epoch == self.epoch.0 && reply.boot == cx.setup.boot.0 {
             let done = self.confirm.confirmed(from, reply.round);
             self.answer_synced(done, cx);
         }
         Ok(())
     }
 
-    fn answer_synced(&mut self, waiting: Vec<RequestKey>, cx: &mut Context) {
+    pub(super) fn answer_synced(&mut self, waiting: Vec<RequestKey>, cx: &mut Context) {
         for asker in waiting {
-            let seq = self.synced_to(&asker, cx);
+            // The answer covers every commit that clients of the asking node may already have seen.
+            let seq = if asker.is_of(cx.setup.id) { self.visible(cx) } else { cx.file.committed() };
             send_answer(asker, MasterAnswer::Synced(seq), cx);
         }
     }
@@ -125,10 +111,10 @@ impl Role {
         incarnation: u64,
         cx: &mut Context,
     ) -> proxy::ConfirmReply {
-        let voter =
-            identify(cx.setup.id, cx).filter(|_| voter::confirms(Epoch(question.epoch), cx));
-        let master = match self.as_master() {
-            Some(master) if voter.is_some() => master.position_for(question, incarnation, cx),
+        let confirms = voter::confirms(Epoch(question.epoch), cx);
+        let voter = if confirms { identify(cx.setup.id, cx) } else { None };
+        let master = match self {
+            Role::Master(master) if confirms => master.position_for(question, incarnation, cx),
             _ => None,
         };
         proxy::ConfirmReply { round: question.round, voter, master }

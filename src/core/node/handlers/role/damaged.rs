@@ -1,21 +1,18 @@
 //! How damage in the current file affects the role of this node.
 
 use crate::delays::{DAMAGED_MASTER_PATIENCE_MS, DAMAGED_TAIL_PATIENCE_MS};
-use crate::node::handlers::role::Role;
+use crate::node::handlers::role::master::Master;
 use crate::node::handlers::role::slave::Slave;
-use crate::node::state::{Context, DiskTaskPurpose, local_file};
+use crate::node::state::{Context, local_file, voter};
 use crate::storage::CHECK_BLOCK;
 use crate::storage::loss::LossBound;
-use crate::storage::task::DiskTask;
 
-impl Role {
-    /// Whether this node is master and has damaged transactions that perhaps no other node has. Such transactions can
-    /// be neither sent nor committed.
+impl Master {
+    /// Whether transactions that perhaps no other node has are damaged. They can be neither sent nor committed.
     pub fn has_damage_only_here(&self, cx: &Context) -> bool {
-        let known = cx.file.shelf().end_of(cx.file.committed()).unwrap_or(0);
-        let from = known - known % CHECK_BLOCK;
-        matches!(self, Role::Master(_))
-            && local_file::uncommitted_damage(from, DAMAGED_MASTER_PATIENCE_MS, cx).is_some()
+        let committed_end = cx.file.shelf().end_of(cx.file.committed()).unwrap_or(0);
+        let from = committed_end - committed_end % CHECK_BLOCK;
+        local_file::uncommitted_damage(from, DAMAGED_MASTER_PATIENCE_MS, cx).is_some()
     }
 }
 
@@ -42,17 +39,14 @@ impl Slave {
                 the other nodes";
             return cx.exit(why, true);
         };
-        let epoch = cx.voter.promised();
-        let end = cx.file.tip().offset;
         let tip = cx.file.tip();
         // A node that is already recovering has acknowledged nothing since the first loss.
         let bound = cx.voter.recovering().map_or(Some(tip), |loss| loss.bound);
-        let end = cx.voter.recovering().map_or(end, |loss| loss.end.max(end));
-        let loss = LossBound { epoch, generation, end, bound };
+        let end = cx.voter.recovering().map_or(tip.offset, |loss| loss.end.max(tip.offset));
+        let loss = LossBound { epoch: cx.voter.promised(), generation, end, bound };
         slog::crit!(cx.log, "the end of the file is damaged and differs from the master's: it is kept aside and \
             fetched again. Until then this node neither votes nor acknowledges"; "from" => %point);
-        cx.voter.begin_recovery(loss);
-        cx.disk(DiskTaskPurpose::Housekeeping, DiskTask::NoteLoss(loss));
+        voter::record_loss(loss, cx);
         local_file::cut_back(point, "a damaged end of the file", cx);
     }
 }

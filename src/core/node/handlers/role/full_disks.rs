@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use packmaster_proto::control::{Beat, DiskSpace};
+use packmaster_proto::control::DiskSpace;
 use serde::{Deserialize, Serialize};
 
 use crate::delays::{NO_SPACE_DELAY_MS, NO_SPACE_REPORTED_MS, SPACE_ELECTION_WAIT_MS};
@@ -36,7 +36,6 @@ pub enum WithoutSpace {
     Refuse,
 }
 
-/// The commits of a mastership that have found no space.
 #[derive(Default, Serialize, Deserialize)]
 pub struct CommitsWithoutSpace {
     waiting: Vec<WaitingCommit>,
@@ -53,13 +52,8 @@ struct WaitingCommit {
 }
 
 impl CommitsWithoutSpace {
-    pub fn has(&self, asker: &RequestKey) -> bool {
+    pub fn contains(&self, asker: &RequestKey) -> bool {
         self.waiting.iter().any(|waiting| waiting.asker == *asker)
-    }
-
-    /// The length of the longest commit that waits; 0 if there is none.
-    fn wanted_bytes(&self) -> u64 {
-        self.waiting.iter().map(|waiting| waiting.bytes).max().unwrap_or(0)
     }
 }
 
@@ -141,16 +135,26 @@ impl Master {
         (is_recent && self.admission(bytes, cx) != Admission::Append).then_some(bytes)
     }
 
+    pub(super) fn report_space_needs(&self, space: &mut DiskSpace, cx: &Context) {
+        space.wanted_bytes = self.bytes_for_other_master(cx).unwrap_or(0);
+        if self.open
+            && let Some(bytes) = self.refused_bytes(cx)
+        {
+            space.refuses_commits = true;
+            space.refused_bytes = bytes;
+        }
+    }
+
     /// Whether this master, beside a witness, should continue without the slave. It does not if its own disk is nearly
     /// full: that would gain few commits, and no other node could serve reads after a failure.
     pub(super) fn is_held_back_by(&self, slave: NodeId, cx: &Context) -> bool {
-        let bytes = self.without_space.wanted_bytes();
+        let bytes =
+            self.without_space.waiting.iter().map(|waiting| waiting.bytes).max().unwrap_or(0);
         cx.file.has_reserve()
             && space_of(slave, bytes, cx) == VoterSpace::Short
             && fits_here(bytes + FREE_BYTES_MIN, cx)
     }
 
-    /// Whether the voters have the space for this commit.
     pub(super) fn has_space_for(&self, commit: &ForwardedCommit, cx: &mut Context) -> bool {
         if !cx.file.has_reserve() {
             return true;
@@ -193,8 +197,7 @@ impl Master {
     }
 
     fn take_due_commit(&mut self, cx: &Context) -> Option<WaitingCommit> {
-        let is_handing_over = self.holds_for(cx).is_some();
-        if is_handing_over || self.preparing.is_some() {
+        if self.holds_for(cx).is_some() || self.preparing.is_some() {
             return None;
         }
         loop {
@@ -218,7 +221,6 @@ impl Master {
 }
 
 impl Role {
-    /// Lets a slave that has waited for space take appends again.
     pub fn poll_awaited_space(&mut self, cx: &mut Context) {
         if cx.file.has_awaited_space() {
             slog::info!(cx.log, "there is disk space again: this node catches up");
@@ -228,7 +230,6 @@ impl Role {
         }
     }
 
-    /// Says that the disk is full or nearly full; None if it is neither.
     pub(super) fn space_failure(&self, cx: &Context) -> Option<String> {
         if cx.file.is_disk_full() {
             return Some("its disk is full".to_owned());
@@ -238,27 +239,6 @@ impl Role {
         }
         let free_bytes = cx.file.free_bytes().filter(|bytes| *bytes < FREE_BYTES_MIN)?;
         Some(format!("its disk is nearly full: {} KiB are left", free_bytes >> 10))
-    }
-
-    pub(super) fn put_space(&self, beat: &mut Beat, cx: &Context) {
-        if !cx.file.has_reserve() {
-            return;
-        }
-        let refused_bytes = self
-            .as_master()
-            .filter(|master| master.open)
-            .and_then(|master| master.refused_bytes(cx));
-        beat.space = Some(DiskSpace {
-            commit_bytes: cx.file.commit_space_bytes(),
-            is_full: cx.file.is_disk_full(),
-            is_only_failure: !beat.failing.is_empty() && self.other_failure(cx).is_none(),
-            wanted_bytes: self
-                .as_master()
-                .and_then(|master| master.bytes_for_other_master(cx))
-                .unwrap_or(0),
-            refuses_commits: refused_bytes.is_some(),
-            refused_bytes: refused_bytes.unwrap_or(0),
-        });
     }
 }
 

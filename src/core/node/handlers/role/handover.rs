@@ -14,7 +14,6 @@ use crate::node::handlers::role::master::Master;
 use crate::node::state::{Context, speed};
 use crate::types::NodeId;
 
-/// The master's state of a handover.
 #[derive(Default, Serialize, Deserialize)]
 pub struct HandoverCommitHold {
     /// The slave for which commits are held, and until when, in microseconds of the monotonic clock.
@@ -24,56 +23,50 @@ pub struct HandoverCommitHold {
 }
 
 impl Master {
-    /// Begins to hold commits for `transfer_target`. The leader repeats this request; after a failed attempt there is a
+    /// Begins to hold commits for `slave`. The leader repeats this request; after a failed attempt there is a
     /// pause.
-    pub fn hold_commits(&mut self, transfer_target: NodeId, cx: &mut Context) {
-        let now = cx.now;
-        let hold_us = (HOLD_COMMITS_MS + speed::ms_for(Steps::COMMIT, cx)) * 1000;
+    pub fn hold_commits(&mut self, slave: NodeId, cx: &mut Context) {
         if !self.open {
             return;
         }
+        let now_us = cx.now.mono_us;
+        let hold_us = (HOLD_COMMITS_MS + speed::ms_for(Steps::COMMIT, cx)) * 1000;
         let hold = &mut self.handover.hold;
-        if hold.is_none_or(|(_, until_us)| now.mono_us >= until_us + HOLD_COMMITS_AGAIN_MS * 1000) {
-            *hold = Some((transfer_target, now.mono_us + hold_us));
-            slog::info!(cx.log, "pack: commits are held, to hand over"; "to" => transfer_target.0);
+        if hold.is_none_or(|(_, until_us)| now_us >= until_us + HOLD_COMMITS_AGAIN_MS * 1000) {
+            *hold = Some((slave, now_us + hold_us));
+            slog::info!(cx.log, "pack: commits are held, to hand over"; "to" => slave.0);
         }
     }
 
-    /// Stops holding commits, because the pack for which they were held has ended.
     pub fn end_hold(&mut self) {
         self.handover = HandoverCommitHold::default();
     }
 
-    /// The slave for which commits are held at present.
     pub fn holds_for(&self, cx: &Context) -> Option<NodeId> {
-        let holding = |(_, until_us): &(NodeId, u64)| cx.now.mono_us < *until_us;
-        self.handover.hold.filter(holding).map(|(transfer_target, _)| transfer_target)
+        let (slave, until_us) = self.handover.hold?;
+        (cx.now.mono_us < until_us).then_some(slave)
     }
 
-    /// The slave for which commits are held, if it has all of the master's transactions.
     pub fn drained_for(&self, cx: &Context) -> Option<NodeId> {
-        let transfer_target = self.holds_for(cx)?;
+        let slave = self.holds_for(cx)?;
         let tip = cx.file.tip();
-        let has_all =
-            self.followers.get(&transfer_target).is_some_and(|follower| follower.acked() == tip);
-        (has_all && cx.file.committed() == tip.seq).then_some(transfer_target)
+        let has_all = self.followers.get(&slave).is_some_and(|follower| follower.acked() == tip);
+        (has_all && cx.file.committed() == tip.seq).then_some(slave)
     }
 
-    /// Advances the handover. Returns false while commits are held.
-    pub fn poll_handover(&mut self, cx: &mut Context) -> bool {
-        let holding = self.holds_for(cx).is_some();
+    /// Sends a heartbeat once, as soon as the slave has everything.
+    pub fn poll_handover(&mut self, cx: &mut Context) {
         if self.drained_for(cx).is_some() && !self.handover.is_reported {
             self.handover.is_reported = true;
             cx.heartbeat_soon();
-        } else if !holding {
+        } else if self.holds_for(cx).is_none() {
             self.handover.is_reported = false;
         }
-        !holding
     }
 
     /// When the master stops holding commits for a handover, in microseconds of the monotonic clock.
     pub fn handover_due_us(&self) -> Option<u64> {
-        let (_, until_us) = self.handover.hold.filter(|_| !self.held.is_empty())?;
-        Some(until_us)
+        let (_, until_us) = self.handover.hold?;
+        (!self.held.is_empty()).then_some(until_us)
     }
 }

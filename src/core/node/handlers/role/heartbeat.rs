@@ -1,8 +1,9 @@
 //! The role's part of heartbeats and reports.
 
-use packmaster_proto::control::{Beat, NodeReport};
+use packmaster_proto::control::{Beat, DiskSpace, NodeReport};
 
 use crate::node::handlers::role::Role;
+use crate::node::handlers::role::master::Master;
 use crate::node::state::{Context, local_file, members};
 use crate::plausible::PeerClaimKind;
 
@@ -12,8 +13,7 @@ impl Role {
         self.other_failure(cx).or_else(|| self.space_failure(cx))
     }
 
-    /// Like `failing`, without a lack of disk space.
-    pub(super) fn other_failure(&self, cx: &Context) -> Option<String> {
+    fn other_failure(&self, cx: &Context) -> Option<String> {
         if let Some(why) = cx.stopping.stopped() {
             return Some(why.to_owned());
         }
@@ -29,12 +29,8 @@ impl Role {
                 the disk of one of the two nodes was reset"
                 .into());
         }
-        if self.has_damage_only_here(cx) {
-            return Some(
-                "transactions that the other nodes lack are damaged on its disk".to_string(),
-            );
-        }
-        None
+        let is_damaged = self.as_master()?.has_damage_only_here(cx);
+        is_damaged.then(|| "transactions that the other nodes lack are damaged on its disk".into())
     }
 
     /// Whether this node is in sync: it is the serving master, or a slave of the current epoch whose file is a verified
@@ -54,26 +50,26 @@ impl Role {
         match self {
             Role::Master(master) => master.open,
             Role::Slave(slave) => {
-                let is_stalled = cx.peers.is_stalled(slave.master);
                 slave.is_prefix(cx.file.tip().seq)
                     && slave.epoch == cx.control.epoch()
-                    && !is_stalled
+                    && !cx.peers.is_stalled(slave.master)
             }
             Role::None => false,
         }
     }
 
-    /// Fills in the role's fields of a heartbeat.
     pub fn fill_heartbeat(&self, beat: &mut Beat, cx: &Context) {
         beat.in_step = self.in_step(cx);
         beat.failing = self.failing(cx).unwrap_or_default();
-        self.put_space(beat, cx);
-        let Some(master) = self.as_master() else { return };
-        beat.open = master.open;
-        beat.drained_for = master.drained_for(cx).map_or(0, |transfer_target| transfer_target.0);
-        master.put_voters(beat, cx);
-        beat.opening_moved_bytes = master.opening_moved_bytes();
-        beat.acknowledged_seq = if master.open { cx.acknowledged.upto().0 } else { 0 };
+        beat.space = cx.file.has_reserve().then(|| DiskSpace {
+            commit_bytes: cx.file.commit_space_bytes(),
+            is_full: cx.file.is_disk_full(),
+            is_only_failure: !beat.failing.is_empty() && self.other_failure(cx).is_none(),
+            ..DiskSpace::default()
+        });
+        if let Role::Master(master) = self {
+            master.fill_heartbeat(beat, cx);
+        }
     }
 
     pub fn put_report(&self, report: &mut NodeReport, cx: &Context) {
@@ -86,7 +82,6 @@ impl Role {
         }
     }
 
-    /// What the node is doing, for the status.
     pub fn text(&self, is_fetching: bool, cx: &Context) -> String {
         let tip = cx.file.tip().seq;
         let text = match self {
@@ -100,5 +95,19 @@ impl Role {
             Role::None => "waiting for an election",
         };
         text.into()
+    }
+}
+
+impl Master {
+    fn fill_heartbeat(&self, beat: &mut Beat, cx: &Context) {
+        if let Some(space) = &mut beat.space {
+            self.report_space_needs(space, cx);
+        }
+        beat.open = self.open;
+        beat.drained_for = self.drained_for(cx).map_or(0, |slave| slave.0);
+        self.put_voters(beat, cx);
+        let to_slaves: u64 = self.followers.values().map(|follower| follower.moved_bytes()).sum();
+        beat.opening_moved_bytes = self.moved.bytes() + to_slaves;
+        beat.acknowledged_seq = if self.open { cx.acknowledged.upto().0 } else { 0 };
     }
 }

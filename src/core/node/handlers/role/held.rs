@@ -18,7 +18,7 @@ use crate::types::{Oid, Seq};
 fn send_grant(asker: RequestKey, changes_after: Option<Seq>, cx: &mut Context) {
     let tip = cx.file.tip();
     let after =
-        if mutant!(TurnNamesOnlyUncommitted) { Some(cx.file.committed()) } else { changes_after };
+        if !mutant!(TurnNamesOnlyUncommitted) { changes_after } else { Some(cx.file.committed()) };
     let oids = after.and_then(|after| cx.file.checker().changed_after(after));
     let tail = oids.map(|oids| UncommittedTail { epoch: tip.epoch, seq: tip.seq, oids });
     send_answer(asker, MasterAnswer::Turn(TurnGrant { seq: tip.seq, tail }), cx);
@@ -59,13 +59,11 @@ impl Master {
         self.turns.end(asker.session(session), asker.id);
     }
 
-    /// Answers a repeated request for a commit that is delayed.
     pub(super) fn answer_held(&mut self, asker: RequestKey, cx: &mut Context) {
         let held = self.held.iter().find(|(held, _)| *held == asker);
         send_still_waiting(asker, held.and_then(|(_, commit)| commit.thread), cx);
     }
 
-    /// Keeps the commit if it must be delayed. Otherwise returns it.
     pub fn unless_held(
         &mut self,
         asker: RequestKey,
@@ -91,7 +89,7 @@ impl Master {
     /// Whether the commit of this request is delayed, or is being built.
     pub fn is_held(&self, asker: &RequestKey) -> bool {
         self.held.iter().any(|(held, _)| held == asker)
-            || self.without_space.has(asker)
+            || self.without_space.contains(asker)
             || self.preparing.as_ref().is_some_and(|large| large.asker == *asker)
     }
 
@@ -101,33 +99,29 @@ impl Master {
         if !self.open {
             return;
         }
-        let has_root = cx.file.shelf().contains(Oid::ROOT);
-        let mut answers = Vec::new();
-        if has_root {
-            answers.extend(self.first_root.all().map(|asker| (asker, cx.file.committed())));
+        if cx.file.shelf().contains(Oid::ROOT) {
+            for asker in self.first_root.all() {
+                send_answer(asker, MasterAnswer::Root(cx.file.committed()), cx);
+            }
         }
         self.first_root.set_holder(self.oids.owner(Oid::ROOT));
         while let Some(asker) = self.first_root.next(cx.now) {
-            answers.push((asker, Seq(0)));
-        }
-        for (asker, seq) in answers {
-            send_answer(asker, MasterAnswer::Root(seq), cx);
+            send_answer(asker, MasterAnswer::Root(Seq(0)), cx);
         }
     }
 
-    /// When the next client may be allowed to create the root, in microseconds of the monotonic clock.
-    pub fn first_root_due_us(&self) -> Option<u64> {
-        self.first_root.due_us()
-    }
-
-    /// When a turn ends or may begin, in microseconds of the monotonic clock.
-    pub fn turn_due_us(&self) -> Option<u64> {
-        self.turns.due_us()
+    /// When a handover or a turn ends, or the next client may create the root, in microseconds of the monotonic clock.
+    pub fn waiting_clients_due_us(&self) -> Option<u64> {
+        [self.handover_due_us(), self.turns.due_us(), self.first_root.due_us()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Checks the delayed commits. Then grants the next turn, whose client is told of all these commits.
     pub fn poll_held(&mut self, cx: &mut Context) {
-        if !self.poll_handover(cx) {
+        self.poll_handover(cx);
+        if self.holds_for(cx).is_some() {
             return;
         }
         // A delayed commit may be large, and is being built then. If a turn began meanwhile, that commit would be

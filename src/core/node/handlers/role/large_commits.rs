@@ -30,7 +30,6 @@ pub(super) fn is_large(commit: &ForwardedCommit, cx: &Context) -> bool {
 }
 
 impl Master {
-    /// Begins to build the commit's transaction. `continue_large_commit` does the rest.
     pub fn prepare(&mut self, asker: RequestKey, commit: Arc<ForwardedCommit>, cx: &mut Context) {
         let building = TxBuilder::new(&cx.file.tip().chain, &commit.records);
         assert!(self.preparing.is_none(), "other commits are held meanwhile");
@@ -44,10 +43,12 @@ impl Master {
     /// Builds the next piece. After the last one the commit is appended.
     pub fn continue_large_commit(&mut self, cx: &mut Context) {
         let bytes_max = cx.setup.pacing.piece_max as usize;
-        let is_made =
-            |large: &mut LargeCommit| large.building.go_on(&large.commit.records, bytes_max);
-        let Some(made) = self.preparing.take_if(is_made) else { return };
-        let LargeCommit { asker, commit, building } = made;
+        let Some(mut large) = self.preparing.take() else { return };
+        if !large.building.go_on(&large.commit.records, bytes_max) {
+            self.preparing = Some(large);
+            return;
+        }
+        let LargeCommit { asker, commit, building } = large;
         // The next process of the node may have given the same oids to other sessions.
         if !self.has_registered(&asker) {
             return;

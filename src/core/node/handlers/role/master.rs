@@ -12,6 +12,7 @@ use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
+use crate::control::State;
 use crate::delays::RetryTimer;
 use crate::durus::{
     FileOidBounds, ForwardedCommit, MasterAnswer, OidPool, RootCreationArbiter, SessionHost,
@@ -22,14 +23,14 @@ use crate::node::handlers::role::handover::HandoverCommitHold;
 use crate::node::handlers::role::large_commits::LargeCommit;
 use crate::node::handlers::role::register::OidHolderRegistration;
 use crate::node::handlers::role::serve::{OidRequest, RequestKey};
-use crate::node::state::{Context, Event, HandlerResult, bad, local_file};
+use crate::node::state::{Context, Event, HandlerResult, bad, consensus, local_file, members};
 use crate::replication::confirm::ReadConfirmRounds;
 use crate::replication::follower::{AppendAck, FollowerProgress};
 use crate::replication::points::newest_match;
 use crate::replication::quorum::QuorumAckTracker;
 use crate::replication::transfer::TransferredBytesCounter;
 use crate::replication::wire::{self, Position};
-use crate::shelf::{self, TxBuilder, TxMeta};
+use crate::shelf::{self, TransactionKind, TxBuilder, TxMeta};
 use crate::types::{CommitId, Epoch, NodeId, Now, Oid, Seq, Tip};
 
 /// The positions in a slave's answer, after the check of their format.
@@ -39,6 +40,7 @@ struct ParsedAck {
     number: u64,
     /// The end of the transaction after `written`, and how many bytes of it have arrived.
     incoming: Option<(Tip, u64)>,
+    is_recovering: bool,
 }
 
 /// A mastership of this node, from its election to the next fence.
@@ -64,26 +66,21 @@ pub struct Master {
     /// Reads that wait until a majority has confirmed this mastership.
     pub(super) confirm: ReadConfirmRounds<RequestKey>,
     pub(super) confirm_sent: RetryTimer,
-    /// Commits that are not acknowledged yet, with the requests to answer.
     pub(super) in_flight: BTreeMap<Seq, RequestKey>,
     pub(super) registered: BTreeMap<SessionHost, OidHolderRegistration>,
     /// Commits that were refused or in conflict, with the answers. A repeated commit gets the same answer. It must not
     /// be checked again: if it was in conflict with a pack, that pack may have been cancelled since.
     pub(super) refused: BTreeMap<RequestKey, MasterAnswer>,
     pub(super) oids: OidPool,
-    /// Requests that wait for the next block of oids.
     pub(super) oids_wanted: VecDeque<OidRequest>,
     pub(super) block_asked: RetryTimer,
-    /// Blocks of oids that arrived before this master opened.
     pub(super) oid_blocks: Vec<(Oid, Oid)>,
     /// When a pack was last proposed for a client. Reset when the replicated state changes.
     pub(super) pack_asked: RetryTimer,
     pub(super) opened_at: Option<Now>,
     pub(super) handover: HandoverCommitHold,
     pub(super) turns: TurnQueue<RequestKey>,
-    /// Decides which client creates the root of a new, empty database.
     pub(super) first_root: RootCreationArbiter<RequestKey>,
-    /// Commits that are checked later: see `held`.
     pub(super) held: Vec<(RequestKey, Arc<ForwardedCommit>)>,
     /// Some held commits were delayed for a reason other than a turn, and need not wait for its end.
     pub(super) held_for_other_reason: bool,
@@ -137,9 +134,7 @@ impl Master {
 
     /// Makes every other data member a slave. `tip`: the end of this node's file, where a new slave's stream begins.
     pub fn lead_all(&mut self, tip: Tip, cx: &Context) {
-        let is_other = |id: &NodeId| *id != cx.setup.id;
-        let slaves: Vec<NodeId> =
-            cx.control.data_members().map(|member| member.id).filter(is_other).collect();
+        let slaves = members::other_data_members(cx);
         self.followers.retain(|id, _| slaves.contains(id));
         for id in slaves {
             let new = || FollowerProgress::new(tip, cx.setup.pacing, cx.now);
@@ -153,58 +148,47 @@ impl Master {
         let early: u64 = self.oid_blocks.iter().map(|(from, below)| below.0 - from.0).sum();
         self.oids.blocks_left() + early
     }
-}
 
-/// The time of the next transaction. It is never before that of the previous one.
-pub(super) fn next_time_us(cx: &Context) -> u64 {
-    if mutant!(TimeGoesBack) {
-        return cx.now.wall_us;
-    }
-    cx.clock.next_transaction_us(cx.file.shelf().last_time_us())
-}
-
-impl Master {
     fn start_epoch(&mut self, cx: &mut Context) {
         let before = cx.file.tip();
-        let time_us = next_time_us(cx);
         let floor = self.floor.tip;
         assert!(
             before.order() >= floor.order(),
             "LeaderCompleteness: elected at {before} below the floor {floor}"
         );
-        let epoch = self.epoch;
         let start = before.seq.next();
         self.start = Some(start);
         self.quorum = QuorumAckTracker::new(self.voters.iter().copied(), start);
         // Members that are not voters follow, too, but their acknowledgements do not count.
         self.followers = BTreeMap::new();
         self.lead_all(before, cx);
-        slog::info!(cx.log, "elected: opening the epoch"; "epoch" => epoch.0, "seq" => start.0);
-        let meta = TxMeta {
-            kind: shelf::TransactionKind::EpochStart,
-            epoch,
-            seq: start,
-            time_us,
-            commit_id: CommitId::NONE,
-        };
-        self.append_own(&meta, &[], None, cx);
+        slog::info!(cx.log, "elected: opening the epoch"; "epoch" => self.epoch.0, "seq" => start.0);
+        self.append_own(TransactionKind::EpochStart, CommitId::NONE, &[], None, cx);
         if mutant!(ServeBeforeEpochStart) {
             self.open(cx);
         }
     }
 
     /// Appends a transaction of this epoch in memory and gives it to the disk. `stream` sends it to the slaves at the
-    /// same time. `made`: the transaction, if it was already built from the same records.
+    /// same time. `builder`: the transaction, if it was already built from the same records.
     pub fn append_own(
         &mut self,
-        meta: &TxMeta,
+        kind: TransactionKind,
+        commit_id: CommitId,
         records: &[(Oid, Bytes)],
-        made: Option<TxBuilder>,
+        builder: Option<TxBuilder>,
         cx: &mut Context,
     ) {
         let tip = cx.file.tip();
-        let built = match made.filter(|made| made.follows(&tip.chain)) {
-            Some(made) => made.finish(meta),
+        // The time of a transaction is never before that of the previous one.
+        let time_us = if !mutant!(TimeGoesBack) {
+            cx.clock.next_transaction_us(cx.file.shelf().last_time_us())
+        } else {
+            cx.now.wall_us
+        };
+        let meta = &TxMeta { kind, epoch: self.epoch, seq: tip.seq.next(), time_us, commit_id };
+        let built = match builder.filter(|builder| builder.follows(&tip.chain)) {
+            Some(builder) => builder.finish(meta),
             None => shelf::build(&tip.chain, meta, records),
         };
         let tx = shelf::parse(&built.bytes).expect("a transaction that was just built");
@@ -214,42 +198,6 @@ impl Master {
         if mutant!(OwnUnsyncedCounts) {
             self.quorum.acked(cx.setup.id, meta.seq);
         }
-    }
-
-    fn on_mismatch(
-        &mut self,
-        from: NodeId,
-        points: &[Tip],
-        // The number of the refused append; None if the slave has sent a hello.
-        number: Option<u64>,
-        cx: &mut Context,
-    ) -> HandlerResult {
-        let found = newest_match(points, |tip| cx.file.shelf().find(tip))?;
-        let Some(found) = found else {
-            return bad(format!(
-                "node {from} has no common point with this node, not even the seal"
-            ));
-        };
-        let epoch = self.epoch;
-        if found.newer_mismatch.is_none() {
-            if let Some(follower) = self.followers.get_mut(&from) {
-                follower.mismatched(found.point, number.unwrap_or(0));
-                if number.is_none() {
-                    follower.restart_from(found.point);
-                }
-            }
-            return Ok(());
-        }
-        let common = pb::CommonPoint {
-            epoch: epoch.0,
-            boot: cx.setup.boot.0,
-            generation: cx.file.generation().0,
-            base_hash: wire::put_chain(cx.file.base_hash()),
-            point: Some(wire::put_tip(&found.point)),
-            newer_mismatch: found.newer_mismatch.as_ref().map(wire::put_tip),
-        };
-        cx.send(from, Kind::CommonPoint(common));
-        Ok(())
     }
 
     /// Opens the epoch once a majority has the epoch start: from now on this master accepts commits and allocates oids.
@@ -266,13 +214,11 @@ impl Master {
         let oid_limit = cx.control.oid_limit();
         self.open = true;
         self.opened_at = Some(cx.now);
-        let blocks = std::mem::take(&mut self.oid_blocks);
         self.oids = OidPool::new(base, oid_limit);
-        for (from, below) in blocks {
+        for (from, below) in std::mem::take(&mut self.oid_blocks) {
             self.oids.add_block(from, below);
         }
-        let epoch = self.epoch;
-        slog::info!(cx.log, "open: serving as master"; "epoch" => epoch.0, "oid_limit" => oid_limit.0);
+        slog::info!(cx.log, "open: serving as master"; "epoch" => self.epoch.0, "oid_limit" => oid_limit.0);
         self.register_kept(cx);
         cx.heartbeat_soon();
     }
@@ -296,17 +242,62 @@ impl Master {
 
     /// Whether the elected node can begin its epoch: it must have the agreed file, with everything up to the greatest
     /// reported position.
-    fn may_start(&mut self, is_fetching: bool, cx: &mut Context) -> bool {
+    fn may_start(&self, is_fetching: bool, cx: &mut Context) -> bool {
         if !local_file::is_current_file(cx) || cx.file.cutting() || cx.voter.quarantined().is_some()
         {
             return false;
         }
-        let lacking = cx.file.tip().order() < self.floor.tip.order();
-        if lacking && !mutant!(FloorNotFetched) {
+        if cx.file.tip().order() < self.floor.tip.order() && !mutant!(FloorNotFetched) {
             cx.emit(Event::LacksFloor(self.floor, self.floor_holder));
             return false;
         }
         !is_fetching
+    }
+
+    /// Follows the changes of members, oid blocks, proxies and settings since the replicated state `before`.
+    pub(super) fn on_control_changed(&mut self, before: &State, cx: &mut Context) {
+        self.pack_asked.reset();
+        if before.members_changed() != cx.control.members_changed() && self.start.is_some() {
+            self.lead_all(cx.file.tip(), cx);
+        }
+        if cx.control.oid_limit() > before.oid_limit() {
+            self.on_oid_block(before.oid_limit(), cx);
+        }
+        let all = before.proxies().chain(cx.control.proxies()).map(|(id, _)| id);
+        let changed =
+            Vec::from_iter(all.filter(|id| before.enrolled(*id) != cx.control.enrolled(*id)));
+        for proxy in changed {
+            self.on_enrollment(proxy, cx);
+        }
+        let old_durability = cx.settings.durability;
+        consensus::adopt_settings(cx);
+        if cx.settings.durability != old_durability {
+            self.advance_acknowledged(cx);
+        }
+        self.open_if_settled(cx);
+    }
+
+    pub fn on_peer_up(&mut self, peer: NodeId, cx: &Context) {
+        if let Some(follower) = self.followers.get_mut(&peer) {
+            follower.on_connection(cx.now);
+        }
+    }
+
+    /// When the master must next send something to a slave, in microseconds of the monotonic clock.
+    pub fn followers_due_us(&self, cx: &Context) -> Option<u64> {
+        let due = self.followers.values().filter_map(|follower| follower.deadline_us()).min()?;
+        // Data that must be repaired or fetched before it can be sent is tried again after 20 ms, not at once.
+        let waits = local_file::bad_from(cx).is_some() || self.missed.is_reading();
+        let soonest = if waits { cx.now.mono_us + 20_000 } else { 0 };
+        Some(due.max(soonest))
+    }
+
+    /// Counts what an elected master's own file receives before it opens.
+    pub fn note_opening_progress(&mut self, cx: &mut Context) {
+        if !self.open {
+            let incoming = cx.file.incoming_after_tip().map_or(0, |(_, bytes)| bytes);
+            self.moved.is_at(cx.file.tip().offset + cx.file.durable().offset + incoming);
+        }
     }
 
     // ---- from the slaves ----
@@ -333,36 +324,69 @@ impl Master {
         if let Some(bad_after) = &reply.bad_after {
             let bad_after = wire::tip("bad after", Some(&**bad_after)).map_err(text)?;
             slog::warn!(cx.log, "a slave has twice received bytes with a wrong chain: this node checks its own file \
-                there";
-                "node" => from.0, "after" => %bad_after);
+                there"; "node" => from.0, "after" => %bad_after);
             local_file::suspect_after(&bad_after, cx);
         }
         let durable = wire::tip("durable", reply.durable.as_ref()).map_err(text)?;
-        if reply.matched {
-            let written = reply.written.as_ref();
-            let written = written.map(|tip| wire::tip("written", Some(tip))).transpose();
-            let written = written.map_err(text)?.unwrap_or(durable);
-            let number = reply.number;
-            let incoming = reply.incoming.as_deref().map(wire::incoming).transpose();
-            let incoming = incoming.map_err(text)?;
-            let ack = ParsedAck { durable, written, number, incoming };
-            return self.on_acknowledged(from, &ack, reply.recovering, cx);
+        if !reply.matched {
+            let points = wire::tips("points", &reply.points).map_err(text)?;
+            return self.on_mismatch(from, &points, (!reply.hello).then_some(reply.number), cx);
         }
-        let points = wire::tips("points", &reply.points).map_err(text)?;
-        self.on_mismatch(from, &points, (!reply.hello).then_some(reply.number), cx)
+        let written = reply.written.as_ref().map(|tip| wire::tip("written", Some(tip)));
+        let ack = ParsedAck {
+            durable,
+            written: written.transpose().map_err(text)?.unwrap_or(durable),
+            number: reply.number,
+            incoming: reply.incoming.as_deref().map(wire::incoming).transpose().map_err(text)?,
+            is_recovering: reply.recovering,
+        };
+        self.on_acknowledged(from, &ack, cx)
+    }
+
+    fn on_mismatch(
+        &mut self,
+        from: NodeId,
+        points: &[Tip],
+        // The number of the refused append; None if the slave has sent a hello.
+        number: Option<u64>,
+        cx: &mut Context,
+    ) -> HandlerResult {
+        let found = newest_match(points, |tip| cx.file.shelf().find(tip))?;
+        let Some(found) = found else {
+            return bad(format!(
+                "node {from} has no common point with this node, not even the seal"
+            ));
+        };
+        let Some(newer_mismatch) = found.newer_mismatch else {
+            if let Some(follower) = self.followers.get_mut(&from) {
+                follower.mismatched(found.point, number.unwrap_or(0));
+                if number.is_none() {
+                    follower.restart_from(found.point);
+                }
+            }
+            return Ok(());
+        };
+        let common = pb::CommonPoint {
+            epoch: self.epoch.0,
+            boot: cx.setup.boot.0,
+            generation: cx.file.generation().0,
+            base_hash: wire::put_chain(cx.file.base_hash()),
+            point: Some(wire::put_tip(&found.point)),
+            newer_mismatch: Some(wire::put_tip(&newer_mismatch)),
+        };
+        cx.send(from, Kind::CommonPoint(common));
+        Ok(())
     }
 
     fn on_acknowledged(
         &mut self,
         from: NodeId,
         ack: &ParsedAck,
-        recovering: bool,
         cx: &mut Context,
     ) -> HandlerResult {
         let durable = ack.durable;
         let find = |tip| cx.file.shelf().find(tip).map_err(|error| error.to_string());
-        let ours = find(&durable)?;
-        if !ours && !mutant!(AckBySeqOnly) {
+        if !find(&durable)? && !mutant!(AckBySeqOnly) {
             // The slave has transactions of an earlier epoch that this node lacks. The next append will show it the
             // difference.
             return Ok(());
@@ -382,10 +406,9 @@ impl Master {
         if let Some(follower) = self.followers.get_mut(&from) {
             follower.matched(AppendAck { durable, written, number: ack.number, incoming }, cx.now);
         }
-        let epoch = self.epoch;
-        let counts = !recovering || mutant!(RecoveringCounts);
+        let counts = !ack.is_recovering || mutant!(RecoveringCounts);
         if counts && self.quorum.acked(from, durable.seq) {
-            cx.peers.health_mut().on_acked(from, epoch.0, durable.seq.0);
+            cx.peers.health_mut().on_acked(from, self.epoch.0, durable.seq.0);
             self.advance_commit(cx);
         }
         Ok(())
@@ -412,8 +435,8 @@ impl Master {
             return self.advance_acknowledged(cx);
         };
         let start = self.start.expect("nothing is acknowledged before the start");
-        let own = committed >= start || mutant!(CommitByCounting);
-        assert!(own, "CommitNeedsOwnEpoch: {committed} before the start {start}");
+        let is_of_own_epoch = committed >= start || mutant!(CommitByCounting);
+        assert!(is_of_own_epoch, "CommitNeedsOwnEpoch: {committed} before the start {start}");
         cx.file.commit_to(committed);
         self.advance_acknowledged(cx);
         if !self.open {

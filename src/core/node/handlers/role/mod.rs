@@ -9,7 +9,6 @@ pub mod heartbeat;
 pub mod held;
 pub mod large_commits;
 pub mod master;
-pub mod opening;
 pub mod promise;
 mod register;
 pub mod serve;
@@ -25,7 +24,6 @@ use crate::node::handlers::role::master::Master;
 use crate::node::handlers::role::slave::Slave;
 use crate::node::state::{Context, MastershipInfo, consensus, local_file, members};
 use crate::replication::wire;
-use crate::types::NodeId;
 
 /// What this node does with the data in the epoch that it has promised.
 #[derive(Serialize, Deserialize)]
@@ -49,27 +47,17 @@ impl Role {
         if let Role::Slave(slave) = self { Some(slave) } else { None }
     }
 
-    /// The epoch of this node's mastership, if it is master.
     pub fn mastership(&self) -> Option<MastershipInfo> {
         self.as_master().map(|master| MastershipInfo { epoch: master.epoch, open: master.open })
     }
 
-    /// The replicated state has changed.
     pub fn on_control_changed(&mut self, before: &State, cx: &mut Context) {
-        if let Some(master) = self.master() {
-            master.on_members_and_oids_changed(before, cx);
-        }
-        let durability = cx.settings.durability;
-        consensus::adopt_settings(cx);
-        if let Some(master) = self.master() {
-            if cx.settings.durability != durability {
-                master.advance_acknowledged(cx);
-            }
-            master.open_if_settled(cx);
+        match self {
+            Role::Master(master) => master.on_control_changed(before, cx),
+            Role::Slave(_) | Role::None => consensus::adopt_settings(cx),
         }
     }
 
-    /// More of this node's own file is durable.
     pub fn on_durable(&mut self, cx: &mut Context) {
         match self {
             Role::Master(master) => master.on_own_durable(cx),
@@ -96,19 +84,18 @@ impl Role {
                 return;
             }
         };
-        let my_boot = elected.boot == cx.setup.boot || mutant!(MasterBootIgnored);
-        if elected.master == me && my_boot {
+        let is_this_process = elected.boot == cx.setup.boot || mutant!(MasterBootIgnored);
+        if elected.master == me && is_this_process {
             if cx.voter.quarantined().is_none() {
                 let voters = elected.voters.clone();
-                let holder = elected.floor_holder;
-                let mut master = Master::new(me, epoch, voters, floor, holder, cx.now);
+                let mut master =
+                    Master::new(me, epoch, voters, floor, elected.floor_holder, cx.now);
                 master.has_new_voters =
                     elected.voters != cx.control.voters() && !mutant!(OpenedNotAwaited);
                 *self = Role::Master(Box::new(master));
             }
         } else if elected.master != me && !members::is_witness(cx) {
-            let same = matches!(self, Role::Slave(slave) if slave.epoch == epoch);
-            if !same {
+            if !matches!(self, Role::Slave(slave) if slave.epoch == epoch) {
                 self.follow(epoch, elected.master, elected.boot, cx);
             }
             if mutant!(CutToCommitted)
@@ -121,40 +108,5 @@ impl Role {
                 self.hello_master(cx);
             }
         }
-    }
-}
-
-impl Master {
-    /// Follows the changes of members, oid blocks and proxies since the replicated state `before`.
-    fn on_members_and_oids_changed(&mut self, before: &State, cx: &mut Context) {
-        self.pack_asked.reset();
-        if before.members_changed() != cx.control.members_changed() && self.start.is_some() {
-            self.lead_all(cx.file.tip(), cx);
-        }
-        if cx.control.oid_limit() > before.oid_limit() {
-            self.on_oid_block(cx.control.epoch(), before.oid_limit(), cx);
-        }
-        let all = before.proxies().chain(cx.control.proxies()).map(|(id, _)| id);
-        let changed =
-            Vec::from_iter(all.filter(|id| before.enrolled(*id) != cx.control.enrolled(*id)));
-        for proxy in changed {
-            self.on_enrollment(proxy, cx);
-        }
-    }
-
-    /// A new connection to a slave is open.
-    pub fn on_peer_up(&mut self, peer: NodeId, cx: &Context) {
-        if let Some(follower) = self.followers.get_mut(&peer) {
-            follower.on_connection(cx.now);
-        }
-    }
-
-    /// When the master must next send something to a slave, in microseconds of the monotonic clock.
-    pub fn followers_due_us(&self, cx: &Context) -> Option<u64> {
-        let due = self.followers.values().filter_map(|follower| follower.deadline_us()).min()?;
-        // Data that must be repaired or fetched before it can be sent is tried again after 20 ms, not at once.
-        let waits = local_file::bad_from(cx).is_some() || self.missed.is_reading();
-        let soonest = if waits { cx.now.mono_us + 20_000 } else { 0 };
-        Some(due.max(soonest))
     }
 }

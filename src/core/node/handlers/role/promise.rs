@@ -8,7 +8,7 @@ use crate::node::state::{
     Context, DiskTaskPurpose, Event, HandlerResult, PromiseRecoveryStage, VotingEligibilityChange,
     local_file, voter,
 };
-use crate::replication::wire::{self};
+use crate::replication::wire;
 use crate::storage::loss::LossBound;
 use crate::storage::task::DiskTask;
 use crate::types::{Epoch, Generation, NodeId};
@@ -42,19 +42,17 @@ impl Role {
     fn report(&mut self, to: NodeId, cx: &mut Context) {
         // When an older promise becomes durable, a newer one may still be on its way to the disk. It must not be
         // reported before it is durable.
-        let promising =
-            cx.voter.promise_durable() != cx.voter.promised() && !mutant!(PositionBeforePromise);
-        let settled = (!cx.file.cutting() && cx.file.durable().seq == cx.file.tip().seq)
+        let is_promise_durable =
+            cx.voter.promise_durable() == cx.voter.promised() || mutant!(PositionBeforePromise);
+        let is_file_durable = (!cx.file.cutting() && cx.file.durable().seq == cx.file.tip().seq)
             || mutant!(UnsettledReported);
-        let just_damaged = local_file::is_just_damaged(cx);
-        let settled = settled && !cx.file.next_is_coming();
-        if cx.voter.is_unproved() || voter::is_accused(cx) || promising || !settled || just_damaged
-        {
+        let is_settled =
+            is_file_durable && !cx.file.next_is_coming() && !local_file::is_just_damaged(cx);
+        if cx.voter.is_unproved() || voter::is_accused(cx) || !is_promise_durable || !is_settled {
             return; // the leader asks again soon
         }
         if let Some(why) = voter::other_file(cx) {
-            cx.exit(&why, true);
-            return;
+            return cx.exit(&why, true);
         }
         let next = cx.file.next_complete();
         let report = FenceReport {
@@ -82,12 +80,12 @@ impl Role {
         cx.voter.promise(epoch);
         // The next master may not have the transaction for which there was no space.
         cx.file.end_wait_for_space();
-        if let Role::Master(master) = &*self {
-            slog::info!(cx.log, "no longer master"; "epoch" => master.epoch.0, "fenced_by" => epoch.0);
-        }
-        let keeps_role = match &*self {
-            Role::Master(_) => mutant!(FencedMasterGoesOn),
-            _ => mutant!(PromiseNotRechecked),
+        let keeps_role = match self {
+            Role::Master(master) => {
+                slog::info!(cx.log, "no longer master"; "epoch" => master.epoch.0, "fenced_by" => epoch.0);
+                mutant!(FencedMasterGoesOn)
+            }
+            Role::Slave(_) | Role::None => mutant!(PromiseNotRechecked),
         };
         if !keeps_role {
             *self = Role::None;
@@ -160,8 +158,7 @@ impl Role {
         let unknown =
             LossBound { epoch, generation: Generation(u64::MAX), end: u64::MAX, bound: None };
         let loss = cx.voter.recovering().map_or(unknown, |loss| LossBound { epoch, ..loss });
-        cx.voter.begin_recovery(loss);
-        cx.disk(DiskTaskPurpose::Housekeeping, DiskTask::NoteLoss(loss));
+        voter::record_loss(loss, cx);
         self.promise(epoch, cx);
     }
 }

@@ -58,13 +58,37 @@ impl OidHolderRegistration {
     /// The removed objects that the holder's clients may still cache. None if all of its clients were notified of this
     /// generation, or if the set is unknown.
     fn cached(&self, generation: Generation) -> Option<&RoaringTreemap> {
-        let cached = self.still_cached.as_ref().filter(|_| self.told < generation)?;
-        (cached.generation == generation).then_some(&cached.oids)
+        let cached = self.still_cached.as_ref()?;
+        (self.told < generation && cached.generation == generation).then_some(&cached.oids)
+    }
+}
+
+impl Role {
+    /// Handles a registration, or keeps it for later if this node is not open yet or Raft must decide something first.
+    pub fn on_register(
+        &mut self,
+        from: NodeId,
+        register: pb::Register,
+        cx: &mut Context,
+    ) -> HandlerResult {
+        // A late registration of an ended process would release the oids that the next process's sessions hold. If the
+        // registration of a restarted node overtakes its first heartbeat, it is also ignored, and the node repeats it.
+        let is_of_peer = register.proxy.is_none() && from != cx.setup.id;
+        if is_of_peer && cx.peers.health().beat(from).is_some_and(|beat| beat.boot != register.boot)
+        {
+            return Ok(());
+        }
+        match self {
+            Role::Master(master) if master.open => master.register_or_keep(from, register, cx),
+            _ => {
+                keep_for_coming_epoch(from, register, cx);
+                Ok(())
+            }
+        }
     }
 }
 
 impl Master {
-    /// Whether the process that has sent the request has registered its sessions.
     pub fn has_registered(&self, asker: &RequestKey) -> bool {
         self.registered.get(&asker.holder()).is_some_and(|known| known.has_sent(asker))
     }
@@ -103,52 +127,23 @@ impl Master {
         let block = register.pools.iter().filter(|pool| is_first && pool.session == BLOCK_SESSION);
         let key = SessionKey { holder, session: BLOCK_SESSION };
         let exists = |oid| shelf.contains(oid);
-        let is_news = cx
-            .control
-            .last_restore()
-            .is_some_and(|restore| restore.generation > register.told_generation);
-        let oids = block
+        let restore = cx.control.last_restore();
+        let missed_restore =
+            restore.is_some_and(|restore| restore.generation > register.told_generation);
+        let is_taken = block
             .flat_map(|pool| &pool.oids)
             .map(|oid| Oid(*oid))
-            .filter(|oid| !(is_news && is_revived(*oid, cx)));
-        let mut uses = oids.map(|oid| self.oids.check(key, oid, &exists));
-        let is_taken =
-            uses.any(|used| matches!(used, OidOwnership::Existing | OidOwnership::Foreign));
+            .filter(|oid| !(missed_restore && is_revived(*oid, cx)))
+            .map(|oid| self.oids.check(key, oid, &exists))
+            .any(|owner| matches!(owner, OidOwnership::Existing | OidOwnership::Foreign));
         is_taken.then_some("it has oids that were given to others")
     }
-}
 
-impl Role {
-    /// Handles a registration, or keeps it for later if this node is not open yet or Raft must decide something first.
-    pub fn on_register(
-        &mut self,
-        from: NodeId,
-        register: pb::Register,
-        cx: &mut Context,
-    ) -> HandlerResult {
-        // A late registration of an ended process would release the oids that the next process's sessions hold. If the
-        // registration of a restarted node overtakes its first heartbeat, it is also ignored, and the node repeats it.
-        let beat = cx.peers.health().beat(from).filter(|_| from != cx.setup.id);
-        if register.proxy.is_none() && beat.is_some_and(|beat| beat.boot != register.boot) {
-            return Ok(());
-        }
-        match self.master() {
-            Some(master) if master.open => master.register_or_keep(from, register, cx),
-            _ => {
-                keep_for_coming_epoch(from, register, cx);
-                Ok(())
-            }
-        }
-    }
-}
-
-impl Master {
     /// The proxy that holds the oid of a missing root, if another client waits for the root.
     pub fn root_blocker(&self) -> Option<BootId> {
         self.first_root.blocker()
     }
 
-    /// Processes the registrations that arrived before this master opened.
     pub(super) fn register_kept(&mut self, cx: &mut Context) {
         let epoch = self.epoch;
         let kept = std::mem::take(cx.peers.early_registers_mut()).into_values();
@@ -158,7 +153,6 @@ impl Master {
         }
     }
 
-    /// Raft has enrolled or forgotten this proxy.
     pub(super) fn on_enrollment(&mut self, proxy: BootId, cx: &mut Context) {
         if !self.open {
             return;
@@ -252,37 +246,35 @@ impl Master {
         if matches!(holder, SessionHost::Proxy(_)) || knows_restore {
             revoked = with_stored(revoked, &pools, |oid| shelf.contains(oid));
         }
-        let mut revived = BTreeMap::new();
-        for (session, oids) in pools.iter().filter(|_| knows_restore) {
-            let oids = Vec::from_iter(oids.iter().copied().filter(|oid| is_revived(*oid, cx)));
-            revived.extend((!oids.is_empty()).then_some((*session, oids)));
-        }
+        let revived = if knows_restore { revived_by_session(&pools, cx) } else { BTreeMap::new() };
         revoked.extend(revived.get(&BLOCK_SESSION).map(|oids| (BLOCK_SESSION, oids.clone())));
         // No client can know of a generation that the master does not have. Such a number counts as 0.
-        let told = Some(Generation(register.told_generation));
-        let told = told.filter(|told| *told <= shelf.generation()).unwrap_or_default();
+        let claimed = Generation(register.told_generation);
+        let notified = if claimed <= shelf.generation() { claimed } else { Generation(0) };
         // Without a readable set, the master waits until all clients were notified of the pack.
         let still_cached =
             register.still_cached.and_then(|cached| requests::still_cached(&cached).ok());
-        let registered =
-            OidHolderRegistration { boot, node: from, incarnation, told, still_cached, revived };
+        let registered = OidHolderRegistration {
+            boot,
+            node: from,
+            incarnation,
+            told: notified,
+            still_cached,
+            revived,
+        };
         // Turns of an earlier process or incarnation have ended.
         self.turns.retain(|turn| turn.asker.holder() != holder || registered.has_sent(&turn.asker));
         self.registered.insert(holder, registered);
-        let revoked = revoked.into_iter().map(|(session, oids)| wire::put_pool(session, oids));
-        let epoch = self.epoch.0;
-        let revoked = revoked.collect();
-        cx.send(
-            from,
-            Kind::RegisterReply(pb::RegisterReply { epoch, boot: boot.0, revoked, enrolled }),
-        );
+        let revoked =
+            revoked.into_iter().map(|(session, oids)| wire::put_pool(session, oids)).collect();
+        let reply = pb::RegisterReply { epoch: self.epoch.0, boot: boot.0, revoked, enrolled };
+        cx.send(from, Kind::RegisterReply(reply));
         self.update_usable_holes(cx);
     }
 
-    pub(super) fn on_told(&mut self, asker: RequestKey, told: Generation, cx: &mut Context) {
-        let known = self.registered.get_mut(&asker.holder());
-        if let Some(known) = known {
-            known.told = known.told.max(told);
+    pub(super) fn on_told(&mut self, asker: RequestKey, generation: Generation, cx: &mut Context) {
+        if let Some(known) = self.registered.get_mut(&asker.holder()) {
+            known.told = known.told.max(generation);
         }
         self.update_usable_holes(cx);
         send_answer(asker, MasterAnswer::Done, cx);
@@ -294,8 +286,7 @@ impl Master {
         cached: RemovedOidsStillCached,
         cx: &mut Context,
     ) {
-        let known = self.registered.get_mut(&asker.holder());
-        if let Some(known) = known
+        if let Some(known) = self.registered.get_mut(&asker.holder())
             && cached.generation == cx.file.generation()
         {
             known.still_cached = Some(cached);
@@ -309,22 +300,26 @@ impl Master {
     /// which of these objects its clients may still cache.
     fn update_usable_holes(&mut self, cx: &mut Context) {
         let generation = cx.file.generation();
-        let nodes = cx.control.data_members().map(|member| SessionHost::Node(member.id));
-        let proxies = cx.control.proxies().filter(|_| !mutant!(ProxyNotAwaited));
-        let everybody: Vec<SessionHost> =
-            nodes.chain(proxies.map(|(id, _)| SessionHost::Proxy(id))).collect();
-        let never_waits = mutant!(HolesBeforeTold);
-        let was_told = |known: &OidHolderRegistration| {
-            known.told >= generation || known.cached(generation).is_some() || never_waits
+        let mut hosts =
+            Vec::from_iter(cx.control.data_members().map(|member| SessionHost::Node(member.id)));
+        if !mutant!(ProxyNotAwaited) {
+            hosts.extend(cx.control.proxies().map(|(id, _)| SessionHost::Proxy(id)));
+        }
+        let has_notified = |known: &OidHolderRegistration| {
+            known.told >= generation
+                || known.cached(generation).is_some()
+                || mutant!(HolesBeforeTold)
         };
-        let known = everybody.iter().all(|id| self.registered.contains_key(id));
-        let told = everybody.iter().all(|id| self.registered.get(id).is_some_and(was_told));
-        let too_early = mutant!(HolesTooEarly);
-        self.oids.set_usable(known || too_early, told || too_early);
+        let all_registered = hosts.iter().all(|id| self.registered.contains_key(id));
+        let all_notified = hosts.iter().all(|id| self.registered.get(id).is_some_and(has_notified));
+        self.oids.set_usable(
+            all_registered || mutant!(HolesTooEarly),
+            all_notified || mutant!(HolesTooEarly),
+        );
         let cached = self.registered.values().filter_map(|known| known.cached(generation));
-        let cached = cached.filter(|_| !never_waits).cloned().reduce(|all, oids| all | oids);
-        self.oids.set_cached(cached);
-        if known && !self.oids_wanted.is_empty() {
+        let cached = cached.cloned().reduce(|all, oids| all | oids);
+        self.oids.set_cached(if !mutant!(HolesBeforeTold) { cached } else { None });
+        if all_registered && !self.oids_wanted.is_empty() {
             self.grant_wanted(cx);
         }
     }
@@ -333,10 +328,16 @@ impl Master {
 /// Whether the base has an object for an oid that a session holds as unused. Only a restore can cause that.
 fn is_revived(oid: Oid, cx: &Context) -> bool {
     let shelf = cx.file.shelf();
-    let is_in_base = || {
-        oid < shelf.map_end() && shelf.base_unused().is_some_and(|unused| !unused.contains(oid.0))
-    };
-    cx.control.last_restore().is_some() && is_in_base()
+    cx.control.last_restore().is_some()
+        && oid < shelf.map_end()
+        && shelf.base_unused().is_some_and(|unused| !unused.contains(oid.0))
+}
+
+fn revived_by_session(pools: &[(u64, Vec<Oid>)], cx: &Context) -> BTreeMap<u64, Vec<Oid>> {
+    let revived =
+        |oids: &[Oid]| Vec::from_iter(oids.iter().copied().filter(|oid| is_revived(*oid, cx)));
+    let sessions = pools.iter().map(|(session, oids)| (*session, revived(oids)));
+    sessions.filter(|(_, oids)| !oids.is_empty()).collect()
 }
 
 /// Extends `revoked` by those oids of `pools` for which an object exists. Only their holder knows whether its session

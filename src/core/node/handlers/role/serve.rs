@@ -19,16 +19,14 @@ use crate::node::handlers::role::acknowledged::acknowledged_for;
 use crate::node::handlers::role::full_disks::WithoutSpace;
 use crate::node::handlers::role::large_commits::is_large;
 use crate::node::handlers::role::master::Master;
-use crate::node::handlers::role::master::next_time_us;
-use crate::node::state::{Context, HandlerResult, consensus, peers};
-use crate::plausible::{SESSION_MAX, within};
+use crate::node::state::{Context, HandlerResult, consensus, members, peers};
+use crate::plausible::{ImplausibleNumber, SESSION_MAX, within};
 use crate::replication::requests::{ReplyEnvelope, RequestEnvelope};
-use crate::shelf::{self, TxBuilder, TxMeta};
+use crate::shelf::{TransactionKind, TxBuilder};
 use crate::types::{BootId, CommitId, Epoch, Generation, NodeId, Oid, Seq};
 
 /// Number of oids that are taken through Raft at a time.
 const OID_BLOCK: u64 = 16_384;
-/// When fewer oids than this are left, the next block is requested.
 const OID_BLOCK_LOW: u64 = 4096;
 
 /// Greatest number of refused commits that are remembered. Beyond it, old ones are forgotten.
@@ -54,7 +52,6 @@ pub struct OidRequest {
 }
 
 impl RequestKey {
-    /// Whether the request comes from a client of `node`.
     pub fn is_of(&self, node: NodeId) -> bool {
         self.holder() == SessionHost::Node(node)
     }
@@ -103,7 +100,26 @@ fn known_ahead(epoch: Epoch, seq: Seq, cx: &Context) -> HandlerResult<Option<Seq
 /// Whether this node has the generation that a request refers to. If not, the sender repeats the request.
 fn has_generation(asker: &RequestKey, generation: Generation, cx: &mut Context) -> bool {
     let checked = within("told generation", generation.0, cx.file.generation().0, 0);
-    // A proxy may be ahead of the master that it asks, and its node is not to blame.
+    report_if_implausible(asker, checked, cx)
+}
+
+/// No client can know of transactions that the master does not have. With a base after the master's tip, the commit
+/// could overwrite changes that its client has not seen. Returns whether the numbers are plausible.
+fn check_commit_numbers(asker: &RequestKey, commit: &ForwardedCommit, cx: &mut Context) -> bool {
+    let base = within("base of a commit", commit.base.0, cx.file.tip().seq.0, 0);
+    let session = within("session of a commit", commit.session, 0, SESSION_MAX);
+    if mutant!(FarSeqBelieved) {
+        return true;
+    }
+    report_if_implausible(asker, base.and(session), cx)
+}
+
+/// Returns whether the number is plausible. A proxy may be ahead of the master, and its node is not to blame.
+fn report_if_implausible(
+    asker: &RequestKey,
+    checked: Result<(), ImplausibleNumber>,
+    cx: &mut Context,
+) -> bool {
     if let Err(number) = &checked
         && asker.is_of(asker.node)
     {
@@ -142,22 +158,15 @@ impl Master {
         &mut self,
         asker: RequestKey,
         request: &CommitRequest<'_>,
-        made: Option<TxBuilder>,
+        builder: Option<TxBuilder>,
         cx: &mut Context,
     ) {
-        let seq = cx.file.tip().seq.next();
-        let time_us = next_time_us(cx);
-        self.note_waiting(cx);
-        self.in_flight.insert(seq, asker);
+        if self.in_flight.is_empty() {
+            cx.acknowledged.begin_wait(cx.now);
+        }
+        self.in_flight.insert(cx.file.tip().seq.next(), asker);
         self.oids.used(request.records.iter().map(|(oid, _)| *oid));
-        let meta = TxMeta {
-            kind: shelf::TransactionKind::Commit,
-            epoch: self.epoch,
-            seq,
-            time_us,
-            commit_id: request.commit_id,
-        };
-        self.append_own(&meta, request.records, made, cx);
+        self.append_own(TransactionKind::Commit, request.commit_id, request.records, builder, cx);
     }
 
     // ---- oids ----
@@ -169,10 +178,7 @@ impl Master {
         let exists = |oid| shelf.contains(oid) || cx.file.is_revived(oid);
         let answer = match self.oids.allocate(key, asker.id, count, &exists) {
             OidAllocationOutcome::Granted(oids) => MasterAnswer::Oids(oids),
-            OidAllocationOutcome::NeedBlock => {
-                self.oids_wanted.push_back(wanted);
-                return;
-            }
+            OidAllocationOutcome::NeedBlock => return self.oids_wanted.push_back(wanted),
             OidAllocationOutcome::Gone => return,
             OidAllocationOutcome::RegisterFirst => MasterAnswer::RegisterFirst,
         };
@@ -182,15 +188,15 @@ impl Master {
     /// How many oids earlier masters have reserved but not allocated, and whether more of them will be usable soon.
     /// That is the case if all nodes are alive and about to register their sessions.
     fn earlier_oids(&self, limit: Oid, cx: &Context) -> (u64, bool) {
-        let now = self.oids.earlier_left(false);
+        let usable = self.oids.earlier_left(false);
         if self.oids.are_holes_usable() {
-            return (now, false);
+            return (usable, false);
         }
-        let me = cx.setup.id;
-        let others = || cx.control.data_members().map(|member| member.id).filter(|id| *id != me);
-        let all_heard = others().all(|id| peers::is_heard(id, cx));
-        let takes_part = |id| cx.peers.health().beat(id).is_some_and(|beat| beat.takes_part);
-        let will_register = !self.oids.is_everybody_known() && others().all(takes_part);
+        let others = members::other_data_members(cx);
+        let all_heard = others.iter().all(|id| peers::is_heard(*id, cx));
+        let takes_part =
+            |id: &NodeId| cx.peers.health().beat(*id).is_some_and(|beat| beat.takes_part);
+        let will_register = !self.oids.is_everybody_known() && others.iter().all(takes_part);
         let wait_ms = if will_register { REGISTER_MS_MAX } else { REGISTER_MS };
         let needs_none = self.oid_left() == 0 && self.oids_wanted.is_empty();
         let left = match self.opened_at {
@@ -198,21 +204,20 @@ impl Master {
             Some(at) if all_heard && (cx.now.since_ms(at) < wait_ms || needs_none) => {
                 self.oids.earlier_left(true)
             }
-            _ => now,
+            _ => usable,
         };
-        (left, left > now)
+        (left, left > usable)
     }
 
     /// Raft has given this epoch the oids from `before` up to the limit in the state.
-    pub fn on_oid_block(&mut self, epoch: Epoch, before: Oid, cx: &mut Context) {
+    pub fn on_oid_block(&mut self, before: Oid, cx: &mut Context) {
         let from = before.max(cx.file.shelf().next_free());
         let below = cx.control.oid_limit();
-        if self.epoch == epoch && from < below {
+        if self.epoch == cx.control.epoch() && from < below {
             self.use_block(from, below, cx);
         }
     }
 
-    /// Lets this master allocate the oids in `from..below`.
     pub fn use_block(&mut self, from: Oid, below: Oid, cx: &mut Context) {
         self.block_asked.reset();
         if !self.open {
@@ -223,7 +228,6 @@ impl Master {
         self.grant_wanted(cx);
     }
 
-    /// More oids are available: answers the requests that wait for them.
     pub(super) fn grant_wanted(&mut self, cx: &mut Context) {
         let mut wanted = std::mem::take(&mut self.oids_wanted);
         // If oids were given to a session of an exited process, no session would return them, and the root's oid could
@@ -255,18 +259,22 @@ impl Master {
 
     /// Repeats the answer if the commit was refused before, and returns whether it was.
     fn answer_refused(&mut self, asker: &RequestKey, cx: &mut Context) -> bool {
-        let answer = self.refused.get(asker).cloned();
-        let answer = answer.filter(|_| !mutant!(ConflictForgotten));
-        answer.map(|answer| send_answer(*asker, answer, cx)).is_some()
+        match self.refused.get(asker) {
+            Some(answer) if !mutant!(ConflictForgotten) => {
+                send_answer(*asker, answer.clone(), cx);
+                true
+            }
+            _ => false,
+        }
     }
 
-    /// Checks a commit, and appends it or answers it. `made` is its transaction if it was built before
+    /// Checks a commit, and appends it or answers it. `builder` is its transaction if it was built before
     /// (`large_commits`).
     pub(super) fn check_and_append(
         &mut self,
         asker: RequestKey,
         commit: Arc<ForwardedCommit>,
-        made: Option<TxBuilder>,
+        builder: Option<TxBuilder>,
         without_space: WithoutSpace,
         cx: &mut Context,
     ) -> HandlerResult {
@@ -298,10 +306,10 @@ impl Master {
                 MasterAnswer::NoSpace
             }
             CommitVerdict::Accept => {
-                if made.is_none() && is_large(&commit, cx) {
+                if builder.is_none() && is_large(&commit, cx) {
                     self.prepare(asker, commit, cx)
                 } else {
-                    self.append_commit(asker, &request, made, cx)
+                    self.append_commit(asker, &request, builder, cx)
                 }
                 return Ok(());
             }
@@ -385,55 +393,38 @@ impl Master {
         match ask {
             RequestToMaster::Commit(_) if self.is_held(&asker) => self.answer_held(asker, cx),
             RequestToMaster::Commit(commit) => {
-                // No client can know of transactions that the master does not have. With a base after the master's tip,
-                // the commit could overwrite changes that its client has not seen.
-                let ours = cx.file.tip().seq.0;
-                let session = within("session of a commit", commit.session, 0, SESSION_MAX);
-                if let Err(number) = within("base of a commit", commit.base.0, ours, 0).and(session)
-                    && !mutant!(FarSeqBelieved)
-                {
-                    if asker.is_of(from) {
-                        consensus::report_implausible(from, &number.to_string(), cx);
-                    }
-                    return Ok(());
+                if check_commit_numbers(&asker, &commit, cx) {
+                    return self.on_commit(asker, commit, cx);
                 }
-                return self.on_commit(asker, commit, cx);
             }
             RequestToMaster::CommitAgain { commit_id, copy } => {
                 self.on_commit_again(asker, commit_id, copy, cx)
             }
             RequestToMaster::NewOids { session, count } => {
-                self.grant_oids(
-                    OidRequest { asker, session, count: count.min(BLOCK_OIDS_MAX) },
-                    cx,
-                );
+                let count = count.min(BLOCK_OIDS_MAX);
+                self.grant_oids(OidRequest { asker, session, count }, cx);
             }
-            RequestToMaster::Sync => self.on_sync(asker, false, cx),
-            RequestToMaster::ConfirmedSync => self.on_sync(asker, true, cx),
+            // The request is its sender's confirmation of this epoch.
+            RequestToMaster::ConfirmedSync if self.confirm.is_majority_with(from) => {
+                self.answer_synced(vec![asker], cx)
+            }
+            RequestToMaster::Sync | RequestToMaster::ConfirmedSync => self.confirm.ask(asker),
             RequestToMaster::Pack => {
                 self.propose_pack(from, cx);
                 send_answer(asker, MasterAnswer::Done, cx);
             }
-            RequestToMaster::PackSeen(told) if has_generation(&asker, told, cx) => {
-                self.on_told(asker, told, cx)
+            RequestToMaster::PackSeen(generation) => {
+                if has_generation(&asker, generation, cx) {
+                    self.on_told(asker, generation, cx);
+                }
             }
-            RequestToMaster::StillCached(cached)
-                if has_generation(&asker, cached.generation, cx) =>
-            {
-                self.on_still_cached(asker, cached, cx);
+            RequestToMaster::StillCached(cached) => {
+                if has_generation(&asker, cached.generation, cx) {
+                    self.on_still_cached(asker, cached, cx);
+                }
             }
-            RequestToMaster::PackSeen(_) | RequestToMaster::StillCached(_) => {}
-            ask => self.on_session_request(asker, ask, cx),
-        }
-        Ok(())
-    }
-
-    /// Handles requests that concern only the session and nothing in the file.
-    fn on_session_request(&mut self, asker: RequestKey, ask: RequestToMaster, cx: &mut Context) {
-        let now = cx.now;
-        match ask {
             RequestToMaster::FirstRoot { session } => {
-                self.first_root.ask(asker, asker.session(session), now);
+                self.first_root.ask(asker, asker.session(session), cx.now);
             }
             RequestToMaster::Turn(request) => self.on_turn_request(asker, request, cx),
             RequestToMaster::Release { session } => {
@@ -447,8 +438,8 @@ impl Master {
                 self.turns.end(session, asker.id);
                 send_answer(asker, MasterAnswer::Done, cx);
             }
-            _ => unreachable!("only requests that concern a session come here"),
         }
+        Ok(())
     }
 
     /// Proposes a pack for a client, which may ask repeatedly. The proposal is repeated only if the state has changed
@@ -463,19 +454,20 @@ impl Master {
         consensus::propose(CommandKind::PackStart(PackStart { generation, asked_by, after }), cx);
     }
 
-    /// Requests the next block of oids before the present one is used up.
     pub fn poll_oid_block(&mut self, cx: &mut Context) {
-        let now = cx.now;
         let limit = cx.control.oid_limit();
         let from = limit.max(cx.file.shelf().next_free());
-        let (earlier, soon) = self.earlier_oids(limit, cx);
-        let asked = !self.block_asked.is_due(ASK_AGAIN_MS, now);
-        let enough = self.oid_left() + earlier >= OID_BLOCK_LOW;
-        let is_new = self.opened_at.is_none_or(|at| now.since_ms(at) < OID_BLOCK_AFTER_MS);
-        if asked || enough && soon || (enough || is_new) && self.oids_wanted.is_empty() {
+        let (earlier, is_more_coming) = self.earlier_oids(limit, cx);
+        let is_requested = !self.block_asked.is_due(ASK_AGAIN_MS, cx.now);
+        let has_enough = self.oid_left() + earlier >= OID_BLOCK_LOW;
+        let is_new = self.opened_at.is_none_or(|at| cx.now.since_ms(at) < OID_BLOCK_AFTER_MS);
+        if is_requested
+            || has_enough && is_more_coming
+            || (has_enough || is_new) && self.oids_wanted.is_empty()
+        {
             return;
         }
-        self.block_asked = RetryTimer::since(now);
+        self.block_asked = RetryTimer::since(cx.now);
         let below = from.0.saturating_add(OID_BLOCK);
         if mutant!(OidsBeforeRaft) {
             return self.use_block(from, Oid(below), cx);

@@ -9,11 +9,10 @@ use crate::node::handlers::role::Role;
 use crate::node::handlers::role::full_disks::take_space;
 use crate::node::state::{
     BadMessage, Context, DiskTaskPurpose, Event, HandlerResult, TransactionPiece, bad, consensus,
-    local_file, voter,
+    local_file, peers, voter,
 };
 use crate::plausible::{SEQ_AHEAD_MAX, within};
 use crate::replication::wire;
-use crate::storage::loss::LossBound;
 use crate::storage::task::{DiskTask, RECOVERING, SHORT_APPEND_BYTES};
 use crate::types::{BootId, Chain, Epoch, Generation, NodeId, Seq, Tip};
 use crate::{shelf, work};
@@ -42,7 +41,6 @@ pub struct Slave {
 /// If wrong data arrives this often, the network is not the cause, and this node reports it to the master.
 const BAD_TIMES: u32 = 2;
 
-/// An append, after the check of its format.
 struct ParsedAppend {
     epoch: Epoch,
     boot: BootId,
@@ -73,91 +71,54 @@ fn checked(append: pb::Append) -> Result<ParsedAppend, wire::WireError> {
     })
 }
 
-impl Slave {
-    /// Whether this node's file, which ends at `tip`, is verified to be a prefix of the master's file.
-    pub fn is_prefix(&self, tip: Seq) -> bool {
-        self.matched && (self.proved >= tip || mutant!(ForkMatches))
-    }
+/// How a received transaction relates to this node's file: it extends the file, is in it already, or differs from it.
+enum ReceivedTransactionKind {
+    New(Bytes, Seq),
+    Known(Seq),
+    Fork,
+    /// It would extend the file, but does not fit on the disk.
+    NoSpace,
 }
 
-/// Takes the acknowledged position from an append, if it is plausible. With durability `local` a master may have
-/// acknowledged more than it has committed or sent, but never more than it has written.
-fn learn_announced(from: NodeId, announced: Seq, cx: &mut Context) {
-    let written = cx.peers.health().beat(from).map_or(0, |beat| beat.written_seq);
-    let known = written.max(cx.file.tip().seq.0);
-    let far = within("acknowledged seq", announced.0, known, SEQ_AHEAD_MAX);
-    if let Err(number) = far
-        && !mutant!(FarSeqBelieved)
-    {
-        return consensus::report_implausible(from, &number.to_string(), cx);
-    }
-    local_file::learn_acknowledged(announced, cx);
+/// What one append has shown about this node's file and the master's.
+#[derive(Clone, Copy)]
+struct Comparison {
+    /// The files are equal up to this transaction.
+    equal_up_to: Seq,
+    /// They differ after it.
+    is_forked: bool,
 }
 
-/// Verifies and appends one transaction of an append. `made`: its chain after this node's tip, if already computed.
-fn take_one(
-    append: &ParsedAppend,
-    bytes: Bytes,
-    made: Option<Chain>,
-    cx: &mut Context,
-) -> HandlerResult<ReceivedTransactionKind> {
-    let tip = cx.file.tip();
-    let seq = shelf::parse(&bytes).map_err(|error| format!("append: {error}"))?.meta.seq;
-    if seq <= tip.seq {
-        // The transaction was sent twice, or belongs to another history. The chain shows which.
-        let chain = Chain::from_slice(&bytes[bytes.len() - Chain::LEN..]).expect("parsed");
-        let mine = cx.file.shelf().tip_at(seq)?;
-        let blind = mutant!(ChainNotCompared);
-        return Ok(if blind || mine.is_some_and(|tip| tip.chain == chain) {
-            ReceivedTransactionKind::Known(seq)
-        } else {
-            ReceivedTransactionKind::Fork
-        });
-    }
-    let tx = match made {
-        Some(made) => shelf::verify_made(made, &bytes),
-        None => shelf::verify(&tip.chain, &bytes),
-    };
-    let tx = tx.map_err(|error| format!("append at seq {seq}: {error}"))?;
-    cx.file.shelf().check_next(&tx).map_err(|why| format!("append: {why}"))?;
-    if tx.meta.epoch > append.epoch {
-        return bad(format!(
-            "append: seq {seq} is of epoch {}, which is later than the append's",
-            tx.meta.epoch
-        ));
-    }
-    // An epoch start is tiny, and without it no master could serve reads.
-    let is_epoch_start = matches!(tx.meta.kind, shelf::TransactionKind::EpochStart);
-    if !is_epoch_start && !take_space(bytes.len() as u64, cx) {
-        return Ok(ReceivedTransactionKind::NoSpace);
-    }
-    cx.file.extend(&tx, bytes.clone());
-    Ok(ReceivedTransactionKind::New(bytes, seq))
-}
-
-/// Whether this node may take any append at present.
-fn takes_appends(cx: &Context) -> bool {
-    (cx.voter.quarantined().is_none() || mutant!(SuspectTakes))
-        && (!cx.file.cutting() || mutant!(AppendWhileCutting))
-        && (!cx.voter.is_unproved() || mutant!(UnprovedTakes))
-        && !voter::is_accused(cx)
-}
-
-fn is_in_file(tip: &Tip, cx: &Context) -> HandlerResult<bool> {
-    Ok(cx.file.shelf().find(tip)?)
-}
-
-/// Whether this node's file has `tip`. Also false if the file is damaged at that position: then this node sends the
-/// master other positions.
-fn is_readable_in_file(tip: &Tip, cx: &mut Context) -> HandlerResult<bool> {
-    match cx.file.shelf().find(tip) {
-        Ok(found) => Ok(found),
-        Err(error) if local_file::doubted(&error, cx) => Ok(false),
-        Err(error) => bad(error),
+impl Comparison {
+    fn equal_up_to(seq: Seq) -> Comparison {
+        Comparison { equal_up_to: seq, is_forked: false }
     }
 }
 
 impl Role {
+    /// A master sends transactions. If its epoch is newer than the promised one, this node promises it first.
+    pub fn on_append(
+        &mut self,
+        from: NodeId,
+        append: pb::Append,
+        cx: &mut Context,
+    ) -> HandlerResult {
+        let append = checked(append).map_err(|error| format!("append: {error}"))?;
+        if !voter::is_plausible_epoch(from, "epoch of an append", append.epoch, cx)
+            || !takes_appends(cx)
+        {
+            return Ok(());
+        }
+        if append.epoch < cx.voter.promised() && !mutant!(AppendBelowPromise) {
+            return self.on_stale_append(from, append, cx);
+        }
+        if append.epoch > cx.voter.promised() {
+            self.promise(append.epoch, cx);
+        }
+        self.slave_of_sender(from, &append, cx)?
+            .map_or(Ok(()), |slave| slave.on_append(&append, cx))
+    }
+
     /// Handles an append of an epoch that has ended. A piece of a long transaction is still useful.
     fn on_stale_append(
         &mut self,
@@ -170,8 +131,7 @@ impl Role {
             cx.file.take_late_piece(&key, piece)?;
             // If the sender is master again in the present epoch, it asks what this node has anyway, and needs no
             // answer to this append.
-            let boot = append.boot;
-            if matches!(&*self, Role::Slave(slave) if (slave.master, slave.boot) == (from, boot)) {
+            if matches!(self, Role::Slave(slave) if slave.follows(from, append.boot)) {
                 return Ok(());
             }
         }
@@ -196,10 +156,9 @@ impl Role {
             Role::Slave(slave) if slave.epoch == append.epoch => {}
             _ => self.follow(append.epoch, from, append.boot, cx),
         }
-        Ok(self.slave().filter(|slave| slave.master == from && slave.boot == append.boot))
+        Ok(self.slave().filter(|slave| slave.follows(from, append.boot)))
     }
 
-    /// Makes this node a slave of the process `boot` of `master`.
     pub fn follow(&mut self, epoch: Epoch, master: NodeId, boot: BootId, cx: &mut Context) {
         *self = Role::Slave(Slave {
             epoch,
@@ -213,143 +172,7 @@ impl Role {
         });
         cx.heartbeat_soon();
     }
-}
 
-impl Slave {
-    /// Counts appends with wrong data. If the same transaction is wrong twice, this node reports it to the master,
-    /// whose disk may return other bytes than were written.
-    fn note_bad(&mut self, from: NodeId, is_bad: bool, append: &ParsedAppend, cx: &mut Context) {
-        let tip = cx.file.tip();
-        let boot = append.boot;
-        if !is_bad {
-            self.bad_after = None;
-            return;
-        }
-        let times = self.bad_after.filter(|(at, _)| *at == tip).map_or(0, |(_, times)| times) + 1;
-        self.bad_after = Some((tip, times));
-        if times >= BAD_TIMES {
-            let points = cx.file.coarse_points();
-            let mut reply = append_reply(boot, false, points, cx);
-            reply.number = append.number;
-            reply.bad_after = Some(Box::new(wire::put_tip(&tip)));
-            cx.send(from, Kind::AppendReply(reply));
-        }
-    }
-
-    /// Takes the committed position from an append, which counts only once this node's file is verified to be a prefix
-    /// of the master's. `proved`: this append has verified that the files are equal up to this transaction. `forks`:
-    /// they differ after it. `before`: the end of this node's file before the append.
-    fn matched(
-        &mut self,
-        from: NodeId,
-        commit: Tip,
-        proved: Seq,
-        forks: bool,
-        before: Seq,
-        cx: &mut Context,
-    ) {
-        let tip = cx.file.tip().seq;
-        let by_chain = commit.seq <= tip && cx.file.shelf().find(&commit).unwrap_or(false);
-        let was_prefix = self.is_prefix(before);
-        self.matched |= !forks || mutant!(ForkMatches);
-        self.proved = self.proved.max(proved);
-        if self.is_prefix(tip) != was_prefix {
-            cx.heartbeat_soon();
-        }
-        // If the chain of the announced position is not in this file, only its seq is used: it says how much of the
-        // verified part is committed. It must be plausible.
-        let far = within("commit position", commit.seq.0, proved.0, SEQ_AHEAD_MAX);
-        if let Err(number) = far
-            && !by_chain
-            && !mutant!(FarSeqBelieved)
-        {
-            return consensus::report_implausible(from, &number.to_string(), cx);
-        }
-        if commit.seq >= self.announced.seq {
-            self.announced = commit;
-        }
-        let proved = if mutant!(CommitBeyondProved) { tip } else { proved };
-        let known = if by_chain { commit.seq } else { proved.min(commit.seq) };
-        cx.file.commit_to(known);
-    }
-
-    /// Reports this node's durable position to the master, after checking the promise again.
-    pub fn acknowledge(&mut self, cx: &mut Context) {
-        let durable =
-            cx.voter.promise_durable() == cx.voter.promised() || mutant!(AckBeforePromise);
-        let promised = (self.epoch == cx.voter.promised() && durable)
-            || mutant!(PromiseNotRechecked)
-            || mutant!(AppendBelowPromise);
-        if !promised || !self.matched || voter::is_accused(cx) {
-            return; // the master asks again soon
-        }
-        // Finds out whether this node has regained everything that it may have acknowledged before it lost data. The
-        // committed position that an open master announces covers everything that was committed before its epoch. What
-        // this file has received since the loss came from masters of the same or later epochs, and each of them had
-        // everything that this node had acknowledged. So a file that is long enough has all of that, even if its end
-        // must still be cut off (model: damaged tail).
-        let all_back =
-            self.announced.epoch == self.epoch && cx.file.durable().seq >= self.announced.seq;
-        let epoch = self.epoch;
-        let generation = cx.file.generation();
-        let durable = cx.file.durable();
-        let known = !voter::is_remembered_beyond(epoch, durable.seq, cx);
-        let has = |tip: &Tip| tip.seq <= durable.seq && cx.file.shelf().find(tip).unwrap_or(false);
-        let is_good =
-            |loss: LossBound| loss.is_made_good(epoch, generation, durable, all_back, has);
-        let recovered = known && cx.voter.recovering().is_some_and(is_good);
-        let awaits_epoch = known && all_back && cx.voter.recovering().is_some() && !recovered;
-        if cx.voter.note_awaits_epoch(awaits_epoch.then_some(epoch)) {
-            cx.heartbeat_soon();
-        }
-        let reply = pb::AppendReply {
-            epoch: epoch.0,
-            number: self.number,
-            ..append_reply(self.boot, true, Vec::new(), cx)
-        };
-        cx.send(self.master, Kind::AppendReply(reply));
-        if recovered {
-            let names = vec![RECOVERING.to_string()];
-            cx.disk(DiskTaskPurpose::Recovered, DiskTask::Remove { names });
-        }
-    }
-
-    /// Notifies the epoch's master, unasked, that this node can take appends now.
-    pub fn hello_master(&mut self, cx: &mut Context) {
-        let points = cx.file.coarse_points();
-        let mut reply = append_reply(self.boot, false, points, cx);
-        reply.hello = true;
-        cx.send(self.master, Kind::AppendReply(reply));
-    }
-}
-
-fn refuse_append(to: NodeId, append: &ParsedAppend, cx: &mut Context) {
-    let points = cx.file.coarse_points();
-    let mut reply = append_reply(append.boot, false, points, cx);
-    reply.number = append.number;
-    cx.send(to, Kind::AppendReply(reply));
-}
-
-/// An answer with the positions of this node's file. Its `number` is 0.
-fn append_reply(boot: BootId, matched: bool, points: Vec<Tip>, cx: &Context) -> pb::AppendReply {
-    pb::AppendReply {
-        number: 0,
-        incoming: cx.file.incoming_told().filter(|_| matched).map(Box::new),
-        epoch: cx.voter.promised().0,
-        boot: boot.0,
-        generation: cx.file.generation().0,
-        base_hash: wire::put_chain(cx.file.base_hash()),
-        durable: Some(wire::put_tip(&cx.file.durable())),
-        matched,
-        hello: false,
-        recovering: cx.voter.recovering().is_some(),
-        written: matched.then(|| wire::put_tip(&cx.file.tip())),
-        points: wire::put_tips(&points),
-        bad_after: None,
-    }
-}
-
-impl Role {
     /// Ends the recovery: all that this node may have acknowledged is back and durable, so the node counts again.
     pub fn on_recovered(&mut self, cx: &mut Context) {
         if cx.voter.recovering().is_some() {
@@ -364,65 +187,137 @@ impl Role {
         }
         self.report_to_leader(cx);
     }
-
-    /// A master sends transactions. If its epoch is newer than the promised one, this node promises it first.
-    pub fn on_append(
-        &mut self,
-        from: NodeId,
-        append: pb::Append,
-        cx: &mut Context,
-    ) -> HandlerResult {
-        let append = checked(append).map_err(|error| format!("append: {error}"))?;
-        if !voter::is_plausible_epoch(from, "epoch of an append", append.epoch, cx) {
-            return Ok(());
-        }
-        if !takes_appends(cx) {
-            return Ok(());
-        }
-        if append.epoch < cx.voter.promised() && !mutant!(AppendBelowPromise) {
-            return self.on_stale_append(from, append, cx);
-        }
-        if append.epoch > cx.voter.promised() {
-            self.promise(append.epoch, cx);
-        }
-        match self.slave_of_sender(from, &append, cx)? {
-            Some(slave) => slave.on_append(from, append, cx),
-            None => Ok(()),
-        }
-    }
 }
 
 impl Slave {
-    fn on_append(&mut self, from: NodeId, append: ParsedAppend, cx: &mut Context) -> HandlerResult {
+    /// Whether this node's file, which ends at `tip`, is verified to be a prefix of the master's file.
+    pub fn is_prefix(&self, tip: Seq) -> bool {
+        self.matched && (self.proved >= tip || mutant!(ForkMatches))
+    }
+
+    fn follows(&self, master: NodeId, boot: BootId) -> bool {
+        self.master == master && self.boot == boot
+    }
+
+    fn on_append(&mut self, append: &ParsedAppend, cx: &mut Context) -> HandlerResult {
         if (append.generation, append.base_hash) != (cx.file.generation(), cx.file.base_hash()) {
-            refuse_append(from, &append, cx);
+            refuse_append(self.master, append, cx);
             return Ok(());
         }
         if cx.file.awaits_space() {
-            return self.take_position(from, &append, cx);
+            return self.take_position(append, cx);
         }
-        self.take(from, append, cx)
+        let tip = cx.file.tip();
+        if mutant!(CommitBeforeMatch) {
+            cx.file.commit_to(append.commit.seq.min(tip.seq));
+        }
+        let has_prev = append.prev == tip
+            || (append.prev.seq < tip.seq && is_readable_in_file(&append.prev, cx)?)
+            || (append.prev.seq <= tip.seq && mutant!(ChainNotCompared));
+        if !has_prev {
+            refuse_append(self.master, append, cx);
+            return Ok(());
+        }
+        self.number = append.number;
+        match &append.piece {
+            Some(piece) => self.take_piece(append, piece, cx),
+            None => self.append_transactions(append, cx),
+        }
     }
-}
 
-impl Slave {
-    /// Takes only the committed position from an append, while there is no space for transactions. The answer repeats
-    /// the number of an earlier append, so the master does not resume its stream.
-    fn take_position(
+    fn append_transactions(&mut self, append: &ParsedAppend, cx: &mut Context) -> HandlerResult {
+        let old_tip = cx.file.tip();
+        let mut appended = Vec::new();
+        let mut comparison = Comparison::equal_up_to(append.prev.seq);
+        let mut outcome = Ok(());
+        for tx in shelf::split_transactions(&append.transactions) {
+            let received = tx
+                .map_err(|error| BadMessage::from(format!("append: {error}")))
+                .and_then(|tx| take_one(append, append.transactions.slice_ref(tx), None, cx));
+            match received {
+                Ok(ReceivedTransactionKind::New(bytes, seq)) => {
+                    appended.push(bytes);
+                    comparison.equal_up_to = seq;
+                }
+                Ok(ReceivedTransactionKind::Known(seq)) => comparison.equal_up_to = seq,
+                Ok(ReceivedTransactionKind::NoSpace) => break,
+                Ok(ReceivedTransactionKind::Fork) => {
+                    refuse_append(self.master, append, cx);
+                    comparison.is_forked = true;
+                    break;
+                }
+                Err(why) => {
+                    outcome = Err(why);
+                    break;
+                }
+            }
+        }
+        self.count_corrupt_appends(&outcome, append, cx);
+        // Appended transactions are in the file, even if something after them in the message was wrong.
+        self.learn_positions(append, comparison, old_tip.seq, cx);
+        if !appended.is_empty() {
+            local_file::write_appended(old_tip.offset, join(appended), cx);
+        } else if append.want_reply && outcome.is_ok() && !comparison.is_forked {
+            self.acknowledge(cx);
+        }
+        cx.emit(Event::Committed);
+        outcome
+    }
+
+    fn take_piece(
         &mut self,
-        from: NodeId,
         append: &ParsedAppend,
+        piece: &TransactionPiece,
         cx: &mut Context,
     ) -> HandlerResult {
+        let tip = cx.file.tip();
+        let key = piece.key(append.generation, append.base_hash, append.prev);
+        let mut outcome = Ok(());
+        if append.prev == tip {
+            // The probe of a new master also names its epoch start as a piece.
+            let long_bytes = key.bytes().filter(|bytes| *bytes > SHORT_APPEND_BYTES as u64);
+            if let Some(bytes) = long_bytes
+                && !take_space(bytes, cx)
+            {
+                return self.take_position(append, cx);
+            }
+            let incoming = cx.file.incoming_mut();
+            outcome = incoming.take(&key, piece.offset, &piece.data).map_err(BadMessage::from);
+        } else if !cx.file.shelf().find(&key.end)? {
+            refuse_append(self.master, append, cx);
+            let fork = Comparison { equal_up_to: append.prev.seq, is_forked: true };
+            self.learn_positions(append, fork, tip.seq, cx);
+            cx.emit(Event::Committed);
+            return Ok(());
+        }
+        let assembled = cx.file.incoming_mut().take_whole(&key);
+        if let Some((bytes, chain)) = assembled
+            && append.prev == tip
+        {
+            let appended = append_assembled(append, &key.end, bytes, chain, cx);
+            self.count_corrupt_appends(&appended, append, cx);
+            outcome = appended.and(outcome);
+        }
+        let has_whole = append.prev.seq < tip.seq || cx.file.tip().seq > tip.seq;
+        let equal_seq = if has_whole || mutant!(PieceProvesWhole) { key.end.seq } else { tip.seq };
+        self.learn_positions(append, Comparison::equal_up_to(equal_seq), tip.seq, cx);
+        // Acknowledge even if the transaction was wrong: the master must learn that this node has kept none of it.
+        self.acknowledge(cx);
+        cx.emit(Event::Committed);
+        outcome
+    }
+
+    /// Takes only the committed position from an append, while there is no space for transactions. The answer repeats
+    /// the number of an earlier append, so the master does not resume its stream.
+    fn take_position(&mut self, append: &ParsedAppend, cx: &mut Context) -> HandlerResult {
         let tip = cx.file.tip().seq;
         if append.prev.seq <= tip && is_readable_in_file(&append.prev, cx)? {
-            self.matched(from, append.commit, append.prev.seq, false, tip, cx);
-            learn_announced(from, append.acknowledged, cx);
+            self.learn_positions(append, Comparison::equal_up_to(append.prev.seq), tip, cx);
             cx.emit(Event::Committed);
         }
         if append.commit.seq > cx.file.committed() && !cx.file.is_left_behind() {
-            let has_it = append.commit.seq <= tip && is_readable_in_file(&append.commit, cx)?;
-            if !has_it {
+            let has_commit = append.commit.seq <= tip && is_readable_in_file(&append.commit, cx)?;
+            if !has_commit {
                 cx.file.note_left_behind();
                 cx.heartbeat_soon();
             }
@@ -433,139 +328,240 @@ impl Slave {
         Ok(())
     }
 
-    fn take(&mut self, from: NodeId, append: ParsedAppend, cx: &mut Context) -> HandlerResult {
+    /// If the same transaction is wrong twice, this node reports it to the master, whose disk may return other bytes
+    /// than were written.
+    fn count_corrupt_appends(
+        &mut self,
+        outcome: &HandlerResult,
+        append: &ParsedAppend,
+        cx: &mut Context,
+    ) {
+        if outcome.is_ok() {
+            self.bad_after = None;
+            return;
+        }
         let tip = cx.file.tip();
-        if mutant!(CommitBeforeMatch) {
-            cx.file.commit_to(append.commit.seq.min(tip.seq));
+        let times = self.bad_after.filter(|(at, _)| *at == tip).map_or(0, |(_, times)| times) + 1;
+        self.bad_after = Some((tip, times));
+        if times >= BAD_TIMES {
+            let mut reply = append_reply(self.boot, &cx.file.coarse_points(), cx);
+            reply.number = append.number;
+            reply.bad_after = Some(Box::new(wire::put_tip(&tip)));
+            cx.send(self.master, Kind::AppendReply(reply));
         }
-        let blind = mutant!(ChainNotCompared) && append.prev.seq <= tip.seq;
-        let fits = blind
-            || append.prev == tip
-            || (append.prev.seq < tip.seq && is_readable_in_file(&append.prev, cx)?);
-        if !fits {
-            refuse_append(from, &append, cx);
-            return Ok(());
-        }
-        self.number = append.number;
-        if let Some(piece) = &append.piece {
-            return self.take_piece(from, &append, piece, cx);
-        }
-        let offset = tip.offset;
-        let mut taken = Vec::new();
-        let mut proved = append.prev.seq;
-        let mut forks = false;
-        let mut outcome = Ok(());
-        for tx in shelf::split_transactions(&append.transactions) {
-            let took = tx
-                .map_err(|error| BadMessage::from(format!("append: {error}")))
-                .and_then(|tx| take_one(&append, append.transactions.slice_ref(tx), None, cx));
-            match took {
-                Ok(ReceivedTransactionKind::New(bytes, seq)) => {
-                    taken.push(bytes);
-                    proved = seq;
-                }
-                Ok(ReceivedTransactionKind::Known(seq)) => proved = seq,
-                Ok(ReceivedTransactionKind::NoSpace) => break,
-                Ok(ReceivedTransactionKind::Fork) => {
-                    refuse_append(from, &append, cx);
-                    forks = true;
-                    break;
-                }
-                Err(why) => {
-                    outcome = Err(why);
-                    break;
-                }
-            }
-        }
-        self.note_bad(from, outcome.is_err(), &append, cx);
-        // Transactions that were taken are in the file, even if something after them in the message was wrong.
-        self.matched(from, append.commit, proved, forks, tip.seq, cx);
-        learn_announced(from, append.acknowledged, cx);
-        if !taken.is_empty() {
-            local_file::write_appended(offset, join(taken), cx);
-        } else if append.want_reply && outcome.is_ok() && !forks {
-            self.acknowledge(cx);
-        }
-        cx.emit(Event::Committed);
-        outcome
     }
 
-    fn take_piece(
+    /// Takes the verified, the committed and the acknowledged position from an append. `old_tip`: the end of this
+    /// node's file before the append.
+    fn learn_positions(
         &mut self,
-        from: NodeId,
         append: &ParsedAppend,
-        piece: &TransactionPiece,
+        comparison: Comparison,
+        old_tip: Seq,
         cx: &mut Context,
-    ) -> HandlerResult {
-        let tip = cx.file.tip();
-        let key = piece.key(append.generation, append.base_hash, append.prev);
-        let mut outcome = Ok(());
-        // The probe of a new master also names its epoch start as a piece.
-        let bytes = key.bytes().filter(|bytes| *bytes > SHORT_APPEND_BYTES as u64);
-        if append.prev == tip && bytes.is_some_and(|bytes| !take_space(bytes, cx)) {
-            return self.take_position(from, append, cx);
+    ) {
+        let was_prefix = self.is_prefix(old_tip);
+        self.matched |= !comparison.is_forked || mutant!(ForkMatches);
+        self.proved = self.proved.max(comparison.equal_up_to);
+        if self.is_prefix(cx.file.tip().seq) != was_prefix {
+            cx.heartbeat_soon();
         }
-        if append.prev == tip {
-            outcome = cx
-                .file
-                .incoming_mut()
-                .take(&key, piece.offset, &piece.data)
-                .map_err(BadMessage::from);
-        } else if !is_in_file(&key.end, cx)? {
-            refuse_append(from, append, cx);
-            self.matched(from, append.commit, append.prev.seq, true, tip.seq, cx);
-            learn_announced(from, append.acknowledged, cx);
-            cx.emit(Event::Committed);
-            return Ok(());
-        }
-        let known = append.prev.seq < tip.seq;
-        let whole = cx.file.incoming_mut().take_whole(&key).filter(|_| append.prev == tip);
-        if let Some((bytes, chain)) = whole {
-            let mut is_bad = true;
-            // A valid chain is not enough: the assembled transaction must end with the chain that the master announced.
-            let took = if bytes.ends_with(&key.end.chain.0) {
-                take_one(append, bytes, Some(chain), cx)
-            } else {
-                Ok(ReceivedTransactionKind::Fork)
-            };
-            match took {
-                Ok(ReceivedTransactionKind::New(bytes, _)) => {
-                    is_bad = false;
-                    local_file::write_appended(tip.offset, bytes, cx);
-                }
-                Ok(ReceivedTransactionKind::NoSpace) => is_bad = false,
-                // The master sends the whole transaction again.
-                Ok(_) => outcome = bad(format!("the received pieces are not {}", key.end)),
-                Err(why) => outcome = Err(why),
+        self.learn_committed(append.commit, comparison.equal_up_to, cx);
+        // With durability `local` a master may have acknowledged more than it has committed or sent, but never more
+        // than it has written.
+        let written = peers::newest_known_seq(self.master, cx);
+        match within("acknowledged seq", append.acknowledged.0, written, SEQ_AHEAD_MAX) {
+            Err(number) if !mutant!(FarSeqBelieved) => {
+                consensus::report_implausible(self.master, &number.to_string(), cx)
             }
-            self.note_bad(from, is_bad, append, cx);
+            _ => local_file::learn_acknowledged(append.acknowledged, cx),
         }
-        let taken = known || cx.file.tip().seq > tip.seq || mutant!(PieceProvesWhole);
-        let proved = if taken { key.end.seq } else { tip.seq };
-        self.matched(from, append.commit, proved, false, tip.seq, cx);
-        learn_announced(from, append.acknowledged, cx);
-        // Acknowledge even if the transaction was wrong: the master must learn that this node has kept none of it.
-        self.acknowledge(cx);
-        cx.emit(Event::Committed);
-        outcome
+    }
+
+    /// The announced position counts only as far as this node's file is verified to equal the master's.
+    fn learn_committed(&mut self, commit: Tip, equal_up_to: Seq, cx: &mut Context) {
+        let tip = cx.file.tip().seq;
+        let has_chain = commit.seq <= tip && cx.file.shelf().find(&commit).unwrap_or(false);
+        // If the chain of the announced position is not in this file, only its seq is used: it says how much of the
+        // verified part is committed. It must be plausible.
+        if !has_chain
+            && let Err(number) =
+                within("commit position", commit.seq.0, equal_up_to.0, SEQ_AHEAD_MAX)
+            && !mutant!(FarSeqBelieved)
+        {
+            return consensus::report_implausible(self.master, &number.to_string(), cx);
+        }
+        if commit.seq >= self.announced.seq {
+            self.announced = commit;
+        }
+        let verified = if !mutant!(CommitBeyondProved) { equal_up_to } else { tip };
+        cx.file.commit_to(if has_chain { commit.seq } else { verified.min(commit.seq) });
+    }
+
+    /// Reports this node's durable position to the master, after checking the promise again.
+    pub fn acknowledge(&mut self, cx: &mut Context) {
+        let is_durable =
+            cx.voter.promise_durable() == cx.voter.promised() || mutant!(AckBeforePromise);
+        let is_promised = (self.epoch == cx.voter.promised() && is_durable)
+            || mutant!(PromiseNotRechecked)
+            || mutant!(AppendBelowPromise);
+        if !is_promised || !self.matched || voter::is_accused(cx) {
+            return; // the master asks again soon
+        }
+        let is_recovered = self.check_recovery(cx);
+        let reply = pb::AppendReply {
+            epoch: self.epoch.0,
+            number: self.number,
+            matched: true,
+            written: Some(wire::put_tip(&cx.file.tip())),
+            incoming: cx.file.incoming_told().map(Box::new),
+            ..append_reply(self.boot, &[], cx)
+        };
+        cx.send(self.master, Kind::AppendReply(reply));
+        if is_recovered {
+            let names = vec![RECOVERING.to_string()];
+            cx.disk(DiskTaskPurpose::Recovered, DiskTask::Remove { names });
+        }
+    }
+
+    /// Returns whether this node has regained everything that it may have acknowledged before it lost data, and notes
+    /// if only a later epoch can prove that.
+    ///
+    /// The committed position that an open master announces covers everything that was committed before its epoch.
+    /// What this file has received since the loss came from masters of the same or later epochs, and each of them had
+    /// everything that this node had acknowledged. So a file that is long enough has all of that, even if its end must
+    /// still be cut off (model: damaged tail).
+    fn check_recovery(&self, cx: &mut Context) -> bool {
+        let durable = cx.file.durable();
+        let has_announced = self.announced.epoch == self.epoch && durable.seq >= self.announced.seq;
+        let mut is_recovered = false;
+        let mut awaits_epoch = false;
+        if let Some(loss) = cx.voter.recovering()
+            && !voter::is_remembered_beyond(self.epoch, durable.seq, cx)
+        {
+            let has =
+                |tip: &Tip| tip.seq <= durable.seq && cx.file.shelf().find(tip).unwrap_or(false);
+            is_recovered =
+                loss.is_made_good(self.epoch, cx.file.generation(), durable, has_announced, has);
+            awaits_epoch = has_announced && !is_recovered;
+        }
+        if cx.voter.note_awaits_epoch(awaits_epoch.then_some(self.epoch)) {
+            cx.heartbeat_soon();
+        }
+        is_recovered
+    }
+
+    /// Notifies the epoch's master, unasked, that this node can take appends now.
+    pub fn hello_master(&mut self, cx: &mut Context) {
+        let reply = append_reply(self.boot, &cx.file.coarse_points(), cx);
+        cx.send(self.master, Kind::AppendReply(pb::AppendReply { hello: true, ..reply }));
     }
 }
 
-/// How a received transaction relates to this node's file: it extends the file, is in it already, or differs from it.
-enum ReceivedTransactionKind {
-    New(Bytes, Seq),
-    Known(Seq),
-    Fork,
-    /// It would extend the file, but does not fit on the disk.
-    NoSpace,
+fn takes_appends(cx: &Context) -> bool {
+    (cx.voter.quarantined().is_none() || mutant!(SuspectTakes))
+        && (!cx.file.cutting() || mutant!(AppendWhileCutting))
+        && (!cx.voter.is_unproved() || mutant!(UnprovedTakes))
+        && !voter::is_accused(cx)
+}
+
+/// Whether this node's file has `tip`. Also false if the file is damaged at that position: then this node sends the
+/// master other positions.
+fn is_readable_in_file(tip: &Tip, cx: &mut Context) -> HandlerResult<bool> {
+    match cx.file.shelf().find(tip) {
+        Ok(found) => Ok(found),
+        Err(error) if local_file::doubted(&error, cx) => Ok(false),
+        Err(error) => bad(error),
+    }
+}
+
+/// Verifies and appends one transaction. `known_chain`: its chain after this node's tip, if already computed.
+fn take_one(
+    append: &ParsedAppend,
+    bytes: Bytes,
+    known_chain: Option<Chain>,
+    cx: &mut Context,
+) -> HandlerResult<ReceivedTransactionKind> {
+    let tip = cx.file.tip();
+    let seq = shelf::parse(&bytes).map_err(|error| format!("append: {error}"))?.meta.seq;
+    if seq <= tip.seq {
+        // The transaction was sent twice, or belongs to another history. The chain shows which.
+        let chain = Chain::from_slice(&bytes[bytes.len() - Chain::LEN..]).expect("parsed");
+        let mine = cx.file.shelf().tip_at(seq)?;
+        let is_same = mine.is_some_and(|tip| tip.chain == chain) || mutant!(ChainNotCompared);
+        return Ok(if is_same {
+            ReceivedTransactionKind::Known(seq)
+        } else {
+            ReceivedTransactionKind::Fork
+        });
+    }
+    let tx = match known_chain {
+        Some(chain) => shelf::verify_made(chain, &bytes),
+        None => shelf::verify(&tip.chain, &bytes),
+    };
+    let tx = tx.map_err(|error| format!("append at seq {seq}: {error}"))?;
+    cx.file.shelf().check_next(&tx).map_err(|why| format!("append: {why}"))?;
+    if tx.meta.epoch > append.epoch {
+        return bad(format!(
+            "append: seq {seq} is of epoch {}, which is later than the append's",
+            tx.meta.epoch
+        ));
+    }
+    // An epoch start is tiny, and without it no master could serve reads.
+    let is_epoch_start = matches!(tx.meta.kind, shelf::TransactionKind::EpochStart);
+    if !is_epoch_start && !take_space(bytes.len() as u64, cx) {
+        return Ok(ReceivedTransactionKind::NoSpace);
+    }
+    cx.file.extend(&tx, bytes.clone());
+    Ok(ReceivedTransactionKind::New(bytes, seq))
+}
+
+/// Verifies and writes a transaction that has arrived in pieces. After an error the master sends all of it again.
+fn append_assembled(
+    append: &ParsedAppend,
+    end: &Tip,
+    bytes: Bytes,
+    chain: Chain,
+    cx: &mut Context,
+) -> HandlerResult {
+    let offset = cx.file.tip().offset;
+    // A valid chain is not enough: the assembled transaction must end with the chain that the master announced.
+    let received = if bytes.ends_with(&end.chain.0) {
+        take_one(append, bytes, Some(chain), cx)?
+    } else {
+        ReceivedTransactionKind::Fork
+    };
+    match received {
+        ReceivedTransactionKind::New(bytes, _) => local_file::write_appended(offset, bytes, cx),
+        ReceivedTransactionKind::NoSpace => {}
+        _ => return bad(format!("the received pieces are not {end}")),
+    }
+    Ok(())
+}
+
+fn refuse_append(to: NodeId, append: &ParsedAppend, cx: &mut Context) {
+    let reply = append_reply(append.boot, &cx.file.coarse_points(), cx);
+    cx.send(to, Kind::AppendReply(pb::AppendReply { number: append.number, ..reply }));
+}
+
+/// An answer that acknowledges nothing. The master looks for the common point among `points`.
+fn append_reply(boot: BootId, points: &[Tip], cx: &Context) -> pb::AppendReply {
+    pb::AppendReply {
+        epoch: cx.voter.promised().0,
+        boot: boot.0,
+        generation: cx.file.generation().0,
+        base_hash: wire::put_chain(cx.file.base_hash()),
+        durable: Some(wire::put_tip(&cx.file.durable())),
+        recovering: cx.voter.recovering().is_some(),
+        points: wire::put_tips(points),
+        ..Default::default()
+    }
 }
 
 fn join(mut parts: Vec<Bytes>) -> Bytes {
-    match parts.len() {
-        1 => parts.pop().expect("one"),
-        _ => {
-            work::copied(parts.iter().map(Bytes::len).sum());
-            parts.concat().into()
-        }
+    if parts.len() == 1 {
+        return parts.remove(0);
     }
+    work::copied(parts.iter().map(Bytes::len).sum());
+    parts.concat().into()
 }

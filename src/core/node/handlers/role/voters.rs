@@ -6,7 +6,7 @@ use packmaster_proto::control::Beat;
 use crate::delays::SLAVE_STALLED_MS;
 use crate::failover::speed::Steps;
 use crate::node::handlers::role::master::Master;
-use crate::node::state::{Context, speed};
+use crate::node::state::{Context, members, speed};
 use crate::types::NodeId;
 
 impl Master {
@@ -35,7 +35,7 @@ impl Master {
 
     /// Fills in the master's fields of a heartbeat that are about its voters.
     pub(super) fn put_voters(&self, beat: &mut Beat, cx: &Context) {
-        let ready = self.quorum.committed().filter(|_| self.has_new_voters);
+        let ready = if self.has_new_voters { self.quorum.committed() } else { None };
         beat.ready_seq = ready.map_or(0, |seq| seq.0);
         let me = cx.setup.id;
         let health = cx.peers.health();
@@ -51,7 +51,7 @@ impl Master {
                 || self.is_held_back_by(*id, cx)
                 || health.beat(*id).is_some_and(|beat| beat.quarantined.is_some())
         };
-        let slaves = cx.control.data_members().map(|member| member.id).filter(|id| *id != me);
-        beat.absent = slaves.filter(is_absent).map(|id| id.0).collect();
+        beat.absent =
+            members::other_data_members(cx).into_iter().filter(is_absent).map(|id| id.0).collect();
     }
 }

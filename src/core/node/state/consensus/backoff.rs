@@ -30,7 +30,6 @@ impl CampaignBackoff {
         CampaignBackoff { term, ..CampaignBackoff::default() }
     }
 
-    /// Whether `term` has begun since the last call of `begin` or `reset`.
     pub(super) fn is_new(&self, term: u64) -> bool {
         term > self.term
     }
@@ -42,19 +41,21 @@ impl CampaignBackoff {
         self.term = term;
         self.leaderless_terms = failed.saturating_add(1);
         self.has_given_way = false;
-        let wait_ms = if mutant!(CampaignWithoutBackoff) {
-            0
+        let steps_ms = CAMPAIGN_STEP_MS * (voters + 1 + 2 * rank) as u64;
+        let wait_ms = if !mutant!(CampaignWithoutBackoff) {
+            steps_ms << failed.min(DOUBLINGS_MAX)
         } else {
-            (CAMPAIGN_STEP_MS * (voters + 1 + 2 * rank) as u64) << failed.min(DOUBLINGS_MAX)
+            0
         };
         self.election = Some((now, wait_ms));
     }
 
     /// Lets a better candidate go first. Returns false if this node has done that in this term before.
     pub(super) fn give_way(&mut self, now: Now) -> bool {
-        if std::mem::replace(&mut self.has_given_way, true) {
+        if self.has_given_way {
             return false;
         }
+        self.has_given_way = true;
         self.election = Some((now, self.election.map_or(CAMPAIGN_STEP_MS, |(_, wait_ms)| wait_ms)));
         true
     }

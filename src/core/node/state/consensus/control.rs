@@ -8,7 +8,6 @@ use packmaster_proto::control::{
 };
 use prost::Message;
 
-use super::Consensus;
 use super::leadership::{give_way, leave_dead_leader};
 use crate::control::{self, INSTALL_NEWER, Refusal, Settings, State};
 use crate::delays::{COMMIT_INDEX_WAIT_MS, PROPOSE_AGAIN_MS, RetryTimer};
@@ -22,18 +21,6 @@ use crate::plausible::{ImplausibleNumber, PeerClaimKind};
 use crate::raft::{Driver, DriverError, HEARTBEAT, RaftOutput, SYNCS_PER_RECORD};
 use crate::storage::DiskError;
 use crate::types::NodeId;
-
-impl Consensus {
-    fn append_to_log(&mut self, command: &Command) -> Result<(), DriverError> {
-        // This ensures that a node with a change of the members in its log knows that the previous change is committed
-        // (`raft::driver`).
-        if changes_members(command) && !self.driver.is_up_to_date() {
-            return Err(DriverError::Busy);
-        }
-        self.proposed = true;
-        self.driver.propose(command.encode_to_vec())
-    }
-}
 
 /// Gives a peer's message to Raft, unless this node must not take part or the message is implausible.
 pub fn on_raft_message(from: NodeId, message: RaftMessage, cx: &mut Context) -> HandlerResult {
@@ -62,22 +49,20 @@ pub fn on_raft_message(from: NodeId, message: RaftMessage, cx: &mut Context) -> 
                 cx.peers.claims_mut().withdraw(from, PeerClaimKind::RaftLogForgotten);
             }
             give_way(&message, cx);
-            Ok(())
         }
         Err(DriverError::Disbelieved { number, .. }) => {
-            report_implausible(from, &number.to_string(), cx);
-            Ok(())
+            report_implausible(from, &number.to_string(), cx)
         }
         Err(DriverError::Claimed { number, claim, .. }) => {
-            on_raft_claim(from, &message, (claim, &number), cx)
+            return on_raft_claim(from, &message, claim, &number, cx);
         }
         Err(error @ DriverError::Contradicts { .. }) => {
             cx.peers.claims_mut().make(from, PeerClaimKind::OtherLog, cx.now);
             report_implausible(from, &error.to_string(), cx);
-            Ok(())
         }
-        Err(error) => bad(error),
+        Err(error) => return bad(error),
     }
+    Ok(())
 }
 
 /// Whether the message has the command that replaces this disk. The replaced disk must not acknowledge it: a node that
@@ -98,7 +83,8 @@ fn is_replaced_by(message: &RaftMessage, cx: &Context) -> bool {
 fn on_raft_claim(
     from: NodeId,
     message: &RaftMessage,
-    (claim, number): (PeerClaimKind, &ImplausibleNumber),
+    claim: PeerClaimKind,
+    number: &ImplausibleNumber,
     cx: &mut Context,
 ) -> HandlerResult {
     if !cx.peers.claims_mut().make(from, claim, cx.now) {
@@ -214,7 +200,15 @@ pub fn propose_asked(asked: Asked, kind: CommandKind, cx: &mut Context) -> Resul
 
 fn propose_here(command: &Command, cx: &mut Context) -> Result<(), Refusal> {
     check_level(command, cx)?;
-    cx.raft.append_to_log(command).map_err(|error| format!("{error}; try again").into())
+    // This ensures that a node with a change of the members in its log knows that the previous change is committed
+    // (`raft::driver`).
+    let appended = if changes_members(command) && !cx.raft.driver.is_up_to_date() {
+        Err(DriverError::Busy)
+    } else {
+        cx.raft.proposed = true;
+        cx.raft.driver.propose(command.encode_to_vec())
+    };
+    appended.map_err(|error| format!("{error}; try again").into())
 }
 
 /// Refuses a command that the version of a member may not know (`control::levels`).
@@ -280,7 +274,6 @@ pub fn unapplied_fence(cx: &Context) -> Option<FenceCommand> {
     )
 }
 
-/// Reports what was decided since the state `before`.
 pub fn tell_of_decisions(before: &State, cx: &Context) {
     tell_of_bases(before, cx);
     if before.pack_again().is_none() && cx.control.pack_again().is_some() {
@@ -304,7 +297,6 @@ pub fn tell_of_decisions(before: &State, cx: &Context) {
     }
 }
 
-/// Logs which node has built a base that differs from the base that other nodes agree on.
 fn tell_of_bases(before: &State, cx: &Context) {
     let known: Vec<_> = before.odd_builds().collect();
     for (node, odd) in cx.control.odd_builds().filter(|odd| !known.contains(odd)) {
@@ -320,8 +312,6 @@ fn tell_of_bases(before: &State, cx: &Context) {
     }
 }
 
-// ---- deciding, on the leader ----
-
 pub fn view<'a>(own_heartbeat: &'a Beat, cx: &'a Context) -> ControllerView<'a> {
     ControllerView {
         me: cx.setup.id,
@@ -332,8 +322,6 @@ pub fn view<'a>(own_heartbeat: &'a Beat, cx: &'a Context) -> ControllerView<'a> 
         timing: &cx.setup.timing,
     }
 }
-
-// ---- proposing ----
 
 /// Proposes a command if this node is the Raft leader, or sends it to the leader. The state shows whether it was
 /// applied.
@@ -369,21 +357,21 @@ pub fn on_propose(from: NodeId, propose: Propose, cx: &mut Context) -> HandlerRe
 pub fn poll_member_up(cx: &mut Context) {
     let Some(known) = cx.control.member(cx.setup.id) else { return };
     let me = &cx.setup.me;
-    let is_told = known.configured.as_ref().is_some_and(|told| {
-        told.name == me.name
-            && (&*told.durus, &*told.peer, &*told.http) == (&*me.durus, &*me.peer, &*me.http)
-            && (told.priority, told.may_be_master) == (me.priority, me.may_be_master)
+    let is_announced = known.configured.as_ref().is_some_and(|configured| {
+        configured.name == me.name
+            && (&*configured.durus, &*configured.peer, &*configured.http)
+                == (&*me.durus, &*me.peer, &*me.http)
+            && (configured.priority, configured.may_be_master) == (me.priority, me.may_be_master)
     });
     let is_known = known.disk_uuid == Some(cx.setup.disk_uuid);
-    if is_known && is_told {
+    if is_known && is_announced {
         return tell_of_configuration(cx);
     }
     if cx.voter.quarantined().is_some() || cx.voter.is_unproved() {
         return;
     }
     if known.disk_uuid.is_some() && !is_known {
-        voter::quarantine_amnesiac("the cluster knows another disk under its id", cx);
-        return;
+        return voter::quarantine_amnesiac("the cluster knows another disk under its id", cx);
     }
     if !cx.raft.member_up_sent.is_due(PROPOSE_AGAIN_MS, cx.now) || cx.raft.driver.leader().is_none()
     {
@@ -411,38 +399,26 @@ fn tell_of_configuration(cx: &mut Context) {
     }
 }
 
-// ---- applying ----
-
 /// Replaces the state with the leader's snapshot. Returns the state before, or None if the snapshot is unusable and
 /// this node stops.
 pub fn restore_control(snapshot: &[u8], cx: &mut Context) -> Option<State> {
     let applied = cx.raft.driver.applied();
-    let decoded = State::decode(snapshot).map_err(|error| error.to_string()).and_then(|state| {
-        if state.applied() <= applied {
-            Ok(state)
-        } else {
-            Err(format!("its state is of index {}, and Raft is at {applied}", state.applied()))
-        }
-    });
-    match decoded {
-        Ok(state) => {
+    let error = match State::decode(snapshot) {
+        Ok(state) if state.applied() <= applied => {
             cx.raft.compacted_index = applied;
             voter::on_restored_after_loss(cx);
-            Some(std::mem::replace(&mut cx.control, state))
+            return Some(std::mem::replace(&mut cx.control, state));
         }
-        Err(error) => {
-            cx.exit(&format!("can't read the leader's snapshot: {error}"), true);
-            None
-        }
-    }
+        Ok(state) => format!("its state is of index {}, and Raft is at {applied}", state.applied()),
+        Err(error) => error.to_string(),
+    };
+    cx.exit(&format!("can't read the leader's snapshot: {error}"), true);
+    None
 }
 
-/// Decodes a committed command. If this program does not know the command, the node stops.
 pub fn known_command(index: u64, bytes: &[u8], cx: &mut Context) -> Option<Command> {
     let why = match Command::decode(bytes) {
-        Ok(Command { level, .. }) if level > cx.setup.command_level => {
-            format!("level {level}")
-        }
+        Ok(Command { level, .. }) if level > cx.setup.command_level => format!("level {level}"),
         Ok(command) if command.kind.is_some() => return Some(command),
         Ok(_) => "unknown kind".to_string(),
         Err(error) => error.to_string(),
@@ -490,7 +466,6 @@ pub fn keep_and_send(
     }
 }
 
-/// Reads the settings from the replicated state.
 pub fn adopt_settings(cx: &mut Context) {
     cx.settings = Settings::of(&cx.control);
 }

@@ -30,6 +30,12 @@ pub fn poll_raft_clock(cx: &mut Context) {
     yield_leadership(cx);
 }
 
+/// When this node campaigns next, in microseconds of the monotonic clock. None while it must not.
+pub fn next_campaign_us(cx: &Context) -> Option<u64> {
+    let due_us = cx.raft.campaign_due_us?;
+    (!voter::is_silent(cx)).then_some(due_us)
+}
+
 /// Forgets a dead leader when a vote request arrives. A follower that has a leader ignores vote requests, and otherwise
 /// forgets the leader only when a majority is known to find its port closed. The vote request can overtake the
 /// heartbeat in which the candidate reports that. But a candidate has no leader, and this node itself finds the port
@@ -79,10 +85,7 @@ fn replace_dead_leader(cx: &mut Context) {
     } else if cx.raft.driver.is_leader() {
         cx.raft.campaign_due_us = None;
     }
-    if let Some(due) = cx.raft.campaign_due_us
-        && cx.now.mono_us >= due
-        && !voter::is_silent(cx)
-    {
+    if next_campaign_us(cx).is_some_and(|due_us| cx.now.mono_us >= due_us) {
         cx.raft.driver.campaign();
         let again = CAMPAIGN_STEP_MS * 1000 * (voters.len() as u64 + 1);
         cx.raft.campaign_due_us = Some(cx.now.mono_us + again);
@@ -108,11 +111,7 @@ fn back_off(cx: &mut Context) -> u64 {
 /// Plans a campaign, at least `steps_min` steps from now. Living nodes with lower ids campaign first.
 fn plan_campaign(steps_min: u64, cx: &mut Context) {
     let me = cx.setup.id;
-    let silence_ms = cx.setup.timing.silence_ms;
-    let alive = |id: &NodeId| {
-        cx.peers.health().peer_status(*id, silence_ms, cx.now) == PeerLiveness::Alive
-            && !cx.peers.health().is_overdue(*id)
-    };
+    let alive = |id: &NodeId| peers::is_heard(*id, cx) && !cx.peers.health().is_overdue(*id);
     let others = cx.control.raft_voters().into_iter();
     let rank = others.filter(|id| *id < me).filter(alive).count() as u64;
     let wait_us = rank.max(steps_min) * CAMPAIGN_STEP_MS * 1000;
@@ -122,15 +121,13 @@ fn plan_campaign(steps_min: u64, cx: &mut Context) {
 /// A Raft leader whose disk hangs still sends heartbeats, so no other node replaces it. But it applies nothing, so
 /// none of its decisions takes effect. Therefore it must resign by itself.
 fn yield_leadership(cx: &mut Context) {
-    let Some(ms) = local_file::stuck_ms(cx).filter(|_| cx.raft.driver.is_leader()) else { return };
-    if !cx.raft.yielded.is_due(YIELD_AGAIN_MS, cx.now) {
+    let Some(ms) = local_file::stuck_ms(cx) else { return };
+    if !cx.raft.driver.is_leader() || !cx.raft.yielded.is_due(YIELD_AGAIN_MS, cx.now) {
         return;
     }
-    let silence_ms = cx.setup.timing.silence_ms;
     let fine = |id: &NodeId| {
-        let says = cx.peers.health().beat(*id);
-        cx.peers.health().peer_status(*id, silence_ms, cx.now) == PeerLiveness::Alive
-            && says.is_some_and(|beat| beat.failing.is_empty() && beat.takes_part)
+        peers::live_heartbeat(*id, cx)
+            .is_some_and(|beat| beat.failing.is_empty() && beat.takes_part)
     };
     let others = cx.control.raft_voters().into_iter();
     let Some(to) = others.filter(|id| *id != cx.setup.id).find(fine) else { return };

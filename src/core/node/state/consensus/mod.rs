@@ -9,7 +9,7 @@ use packmaster_proto::control::Command;
 use serde::{Deserialize, Serialize};
 
 use self::backoff::CampaignBackoff;
-pub use self::{control::*, leadership::poll_raft_clock, proposal::*};
+pub use self::{control::*, leadership::*, proposal::*};
 use crate::delays::RetryTimer;
 use crate::raft::Driver;
 use crate::types::Now;
@@ -25,13 +25,11 @@ pub struct Consensus {
     persist_since: Option<Now>,
     /// When Raft last had nothing more to give to the disk.
     all_given: Now,
-    /// When this leader last asked another node to lead.
     yielded: RetryTimer,
     /// The Raft log was last compacted up to this index.
     compacted_index: u64,
     /// A command was proposed since Raft was last polled.
     proposed: bool,
-    /// Requested packs that this leader has not checked yet.
     packs_asked: Vec<Command>,
     /// When this node last announced its disk and addresses to the cluster (`MemberUp`).
     member_up_sent: RetryTimer,
@@ -57,14 +55,13 @@ impl Consensus {
         }
     }
 
-    getters!(copy tick_due_us: u64, campaign_due_us: Option<u64>, persist_since: Option<Now>);
+    getters!(copy tick_due_us: u64, persist_since: Option<Now>);
     getters!(ref driver: Driver, packs_asked: [Command]);
 
     pub fn driver_mut(&mut self) -> &mut Driver {
         &mut self.driver
     }
 
-    /// Makes the next tick due at once.
     pub fn tick_now(&mut self, now: Now) {
         self.tick_due_us = now.mono_us;
     }

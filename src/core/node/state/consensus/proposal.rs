@@ -8,7 +8,7 @@
 use packmaster_proto::control::command::Kind;
 use packmaster_proto::control::{Command, RestoreSeal};
 
-use crate::node::state::{Context, HandlerResult, consensus};
+use crate::node::state::{Context, HandlerResult, consensus, peers};
 use crate::plausible::{ImplausibleNumber, OID_AHEAD_MAX, SEQ_AHEAD_MAX, within};
 use crate::types::NodeId;
 
@@ -20,9 +20,7 @@ pub fn is_plausible_proposal(
     cx: &mut Context,
 ) -> HandlerResult<bool> {
     let number = match command.kind.as_ref() {
-        None => {
-            return Err("a command of an unknown kind".into());
-        }
+        None => return Err("a command of an unknown kind".into()),
         Some(Kind::Fence(_) | Kind::Elect(_) | Kind::Opened(_) | Kind::Rejoin(_)) => {
             return Err("only the Raft leader proposes fences, elections and openings".into());
         }
@@ -66,9 +64,7 @@ pub fn is_plausible_proposal(
                 return Ok(false);
             }
             // The state checks that P is not after F.
-            let told = cx.peers.health().beat(from).map_or(0, |beat| beat.written_seq);
-            let known = told.max(cx.file.tip().seq.0);
-            within("F of a seal", seal.cut_seq, known, SEQ_AHEAD_MAX)
+            within("F of a seal", seal.cut_seq, peers::newest_known_seq(from, cx), SEQ_AHEAD_MAX)
         }
         Some(Kind::OidBlock(block)) => {
             if !is_of_master(from, command, cx) {

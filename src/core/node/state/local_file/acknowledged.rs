@@ -36,10 +36,9 @@ impl AcknowledgedPosition {
     getters!(copy upto: Seq, moved: Now);
     getters!(ref alone: VecDeque<(Seq, Now)>);
 
-    /// On the master: raises the acknowledged position to at least `mark`.
-    pub fn advance(&mut self, mark: Seq, now: Now) {
-        if mark > self.upto {
-            self.upto = mark;
+    pub fn advance(&mut self, seq: Seq, now: Now) {
+        if seq > self.upto {
+            self.upto = seq;
             self.moved = now;
         }
     }
@@ -49,7 +48,6 @@ impl AcknowledgedPosition {
         self.moved = now;
     }
 
-    /// The file was cut back to `point`.
     pub fn on_cut(&mut self, point: Seq) {
         self.upto = self.upto.min(point);
         self.alone.clear();
@@ -58,7 +56,7 @@ impl AcknowledgedPosition {
 
 /// On a slave: takes the acknowledged position that the master has announced, as far as it is committed here.
 pub fn learn_acknowledged(announced: Seq, cx: &mut Context) {
-    let committed = if mutant!(AnnouncedBelieved) { announced } else { cx.file.committed };
+    let committed = if !mutant!(AnnouncedBelieved) { cx.file.committed } else { announced };
     cx.acknowledged.upto = cx.acknowledged.upto.max(announced.min(committed));
 }
 

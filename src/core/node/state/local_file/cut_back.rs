@@ -22,12 +22,8 @@ impl LocalFile {
 /// reason.
 pub fn cut_back(point: Tip, whose: &str, cx: &mut Context) {
     let tip = cx.file.shelf.tip();
-    let known = if mutant!(LocalNeverCut) {
-        cx.file.committed.max(cx.acknowledged.upto())
-    } else {
-        cx.file.committed
-    };
-    if point.seq < known {
+    let is_committed = point.seq < cx.file.committed;
+    if is_committed || (point.seq < cx.acknowledged.upto() && mutant!(LocalNeverCut)) {
         let why = format!(
             "asked to cut back to seq {} for {whose}, but seq {} is known to be committed",
             point.seq, cx.file.committed
@@ -47,7 +43,7 @@ pub fn cut_back(point: Tip, whose: &str, cx: &mut Context) {
         tip.seq,
         &tip.chain.to_string()[..8]
     );
-    let untold = cx.losses.untold();
+    let unreported = cx.losses.untold();
     let lost = local_file::note_lost(point.seq, &keep_as, cx);
     let header = format!(
         "packmaster orphan 1\ngeneration {generation}\nbase_hash {}\nafter {point}\nto {tip}\ncut_for {whose}\n\
@@ -60,11 +56,9 @@ pub fn cut_back(point: Tip, whose: &str, cx: &mut Context) {
     if let Err(error) = cx.file.shelf.cut_to(point.seq) {
         if local_file::doubted(&error, cx) {
             // After the repair the file is cut again, and the losses are counted again.
-            cx.losses.forget_newer(untold);
-            return;
+            return cx.losses.forget_newer(unreported);
         }
-        cx.exit(&format!("can't read the file while cutting it back: {error}"), true);
-        return;
+        return cx.exit(&format!("can't read the file while cutting it back: {error}"), true);
     }
     cx.file.checker.truncated(point.seq);
     // The disk may still be writing transactions before the point. These are not durable yet.

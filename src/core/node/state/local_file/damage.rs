@@ -12,7 +12,7 @@ use crate::delays::{
     REPAIR_SOON_MS,
 };
 use crate::durus::ReadError;
-use crate::node::state::{Context, DamageAssessment, Event, local_file};
+use crate::node::state::{Context, DamageAssessment, Event, local_file, members};
 use crate::shelf::{DamageReportingError, Shelf, ShelfError, blocks_of, is_lost_page};
 use crate::storage::{CHECK_BLOCK, DiskError};
 use crate::types::{Generation, NodeId, Now, Seq, Tip};
@@ -27,7 +27,6 @@ struct SuspectBlock {
     /// The repair is not tried before this time, in microseconds of the monotonic clock.
     due_us: u64,
     pause_ms: u64,
-    /// What its repair waits for.
     why: RepairBlocker,
 }
 
@@ -58,7 +57,6 @@ pub enum RepairBlocker {
     Here(String),
 }
 
-/// The blocks that are damaged or suspect.
 #[derive(Default, Serialize, Deserialize)]
 pub struct DamagedBlockTable {
     bad: BTreeMap<(Generation, u64), SuspectBlock>,
@@ -84,7 +82,6 @@ impl DamagedBlockTable {
         self.bad.range((generation, 0)..=(generation, u64::MAX)).map(|((_, block), _)| *block)
     }
 
-    /// The first suspect block between these offsets.
     pub fn first_in(&self, generation: Generation, from: u64, to: u64) -> Option<u64> {
         let first = from - from % CHECK_BLOCK;
         let mut within = self.bad.range((generation, first)..(generation, to.max(first)));
@@ -93,21 +90,18 @@ impl DamagedBlockTable {
 
     /// Whether one of these blocks can never be repaired, since no other node has the file.
     fn hopeless(&self, generation: Generation, blocks: &[u64]) -> bool {
-        let is = |block: &u64| {
-            self.bad.get(&(generation, *block)).is_some_and(|bad| bad.why == RepairBlocker::Alone)
-        };
-        blocks.iter().any(is)
+        let mut suspects = blocks.iter().filter_map(|block| self.bad.get(&(generation, *block)));
+        suspects.any(|bad| bad.why == RepairBlocker::Alone)
     }
 
     /// What a failed read means for the session that needs the record.
     pub fn unread(&self, generation: Generation, error: &ShelfError) -> ReadError {
+        match error {
+            ShelfError::Io(DiskError::NotCached { .. }) => return ReadError::NotCached,
+            ShelfError::Io(error) if is_lost_page(error) => return ReadError::Damaged,
+            _ => {}
+        }
         match error.doubted() {
-            _ if matches!(error, ShelfError::Io(DiskError::NotCached { .. })) => {
-                ReadError::NotCached
-            }
-            _ if matches!(error, ShelfError::Io(error) if is_lost_page(error)) => {
-                ReadError::Damaged
-            }
             Some(_) if !self.hopeless(generation, &error.blocks()) => ReadError::Damaged,
             Some(_) => ReadError::Failed(format!(
                 "{error}: this is the only node, so no other node can repair the file: replace the data directory from \
@@ -123,7 +117,6 @@ impl DamagedBlockTable {
         waiting.map(|(key, bad)| (*key, bad.due_us)).min_by_key(|(_, due_us)| *due_us)
     }
 
-    /// Ends all pauses between attempts to repair.
     pub fn retry_now(&mut self, now: Now) {
         for bad in self.bad.values_mut() {
             bad.due_us = bad.due_us.min(now.mono_us);
@@ -143,7 +136,6 @@ impl DamagedBlockTable {
         self.examination.is_some()
     }
 
-    /// Sets the examination, and returns the previous one.
     pub fn replace_examination(
         &mut self,
         new: Option<DamageAssessment>,
@@ -162,13 +154,10 @@ impl DamagedBlockTable {
         let times = again.map_or(0, |(_, times)| *times);
         let pause_ms = (REPAIR_AGAIN_MS << times.min(7)).min(REPAIR_AGAIN_MS_MAX);
         let due_us = now.mono_us + if times == 0 { 0 } else { 1000 * pause_ms };
-        self.bad.insert(
-            key,
-            SuspectBlock { since: now, due_us, pause_ms: REPAIR_AGAIN_MS, why: RepairBlocker::New },
-        );
+        let why = RepairBlocker::New;
+        self.bad.insert(key, SuspectBlock { since: now, due_us, pause_ms: REPAIR_AGAIN_MS, why });
     }
 
-    /// Notes that these blocks are intact now.
     pub fn made_right(
         &mut self,
         generation: Generation,
@@ -180,19 +169,14 @@ impl DamagedBlockTable {
             self.bad.remove(&(generation, block));
             let (at, times) = self.returned.entry((generation, block)).or_insert((now, 0));
             *at = now;
-            *times = *times + 1;
+            *times += 1;
         }
     }
 }
 
 impl LocalFile {
-    /// The open file of a generation.
     pub fn shelf_of(&self, generation: Generation) -> Option<&Shelf> {
-        if generation == self.shelf.generation() {
-            Some(&self.shelf)
-        } else {
-            self.old.get(&generation)
-        }
+        if generation == self.generation() { Some(&self.shelf) } else { self.old.get(&generation) }
     }
 
     fn shelves(&self) -> impl Iterator<Item = &Shelf> {
@@ -286,7 +270,6 @@ pub fn forget_gone(cx: &mut Context) {
     }
 }
 
-/// Postpones the repair of these blocks for the reason `why`.
 pub fn put_off(
     generation: Generation,
     blocks: &BTreeSet<u64>,
@@ -325,16 +308,18 @@ pub fn uncommitted_damage(from: u64, waited_ms: u64, cx: &Context) -> Option<u64
     bad.find(|(_, bad)| stands(bad)).map(|((_, block), _)| *block)
 }
 
-/// The offset of the first suspect block in the current file.
 pub fn bad_from(cx: &Context) -> Option<u64> {
     cx.damage.first_in(cx.file.shelf.generation(), 0, u64::MAX)
 }
 
+fn suspects_in_current_file(cx: &Context) -> impl Iterator<Item = &SuspectBlock> {
+    let generation = cx.file.shelf.generation();
+    cx.damage.bad.range((generation, 0)..=(generation, u64::MAX)).map(|(_, bad)| bad)
+}
+
 /// Whether damage was found just now. Usually it is repaired quickly, and then the node is sound again.
 pub fn is_just_damaged(cx: &Context) -> bool {
-    let generation = cx.file.shelf.generation();
-    let mut all = cx.damage.bad.range((generation, 0)..=(generation, u64::MAX));
-    all.any(|(_, bad)| {
+    suspects_in_current_file(cx).any(|bad| {
         bad.why == RepairBlocker::New && cx.now.since_ms(bad.since) < REPAIR_BEFORE_REPORT_MS
     })
 }
@@ -342,26 +327,19 @@ pub fn is_just_damaged(cx: &Context) -> bool {
 /// Whether a block of the current file has been known to be damaged for `ms` milliseconds, and its repair has failed or
 /// cannot begin.
 pub fn has_lasting_damage(ms: u64, cx: &Context) -> bool {
-    let generation = cx.file.shelf.generation();
-    let mut all = cx.damage.bad.range((generation, 0)..=(generation, u64::MAX));
-    all.any(|(_, bad)| {
+    suspects_in_current_file(cx).any(|bad| {
         !matches!(bad.why, RepairBlocker::New | RepairBlocker::Soon(_))
             && cx.now.since_ms(bad.since) >= ms
     })
 }
 
-/// Whether the current file has at least one damaged block that no peer could send.
 pub fn nobody_repairs(cx: &Context) -> bool {
-    let generation = cx.file.shelf.generation();
-    let mut all = cx.damage.bad.range((generation, 0)..=(generation, u64::MAX));
-    all.any(|(_, bad)| bad.is_beyond_repair())
+    suspects_in_current_file(cx).any(SuspectBlock::is_beyond_repair)
 }
 
 /// Whether the current file is damaged, and no peer could send any of the blocks.
 pub fn is_beyond_repair(cx: &Context) -> bool {
-    let generation = cx.file.shelf.generation();
-    let mut all = cx.damage.bad.range((generation, 0)..=(generation, u64::MAX));
-    bad_from(cx).is_some() && all.all(|(_, bad)| bad.is_beyond_repair())
+    bad_from(cx).is_some() && suspects_in_current_file(cx).all(SuspectBlock::is_beyond_repair)
 }
 
 fn why_text(why: &RepairBlocker, cx: &Context) -> String {
@@ -370,9 +348,9 @@ fn why_text(why: &RepairBlocker, cx: &Context) -> String {
         RepairBlocker::Uncommitted(_) => {
             "its data is not known to be committed: the repair waits until it is, or for an election".into()
         }
-        RepairBlocker::Nobody(said) if said.is_empty() => "no other node can be reached".into(),
-        RepairBlocker::Nobody(said) => {
-            let each = said.iter().map(|(id, why)| format!("{}: {why}", cx.control.name_of(*id)));
+        RepairBlocker::Nobody(answers) if answers.is_empty() => "no other node can be reached".into(),
+        RepairBlocker::Nobody(answers) => {
+            let each = answers.iter().map(|(id, why)| format!("{}: {why}", cx.control.name_of(*id)));
             each.collect::<Vec<_>>().join("; ")
         }
         RepairBlocker::Alone => "this is the only node, so only a backup has the same bytes".into(),
@@ -396,8 +374,7 @@ pub fn rot_report(cx: &Context) -> Option<pb::Rot> {
             last.blocks += 1;
             continue;
         }
-        let me = cx.setup.id;
-        let others = cx.control.data_members().map(|member| member.id.0).filter(|id| *id != me.0);
+        let others = members::other_data_members(cx).into_iter().map(|id| id.0);
         let waits_for = match &suspect.why {
             RepairBlocker::New | RepairBlocker::Nobody(_) => others.collect(),
             _ => Vec::new(),
@@ -421,7 +398,8 @@ pub fn rot_report(cx: &Context) -> Option<pb::Rot> {
 pub fn suspect_after(tip: &Tip, cx: &mut Context) {
     if tip.offset < cx.file.durable.offset && cx.file.shelf.find(tip).unwrap_or(false) {
         let generation = cx.file.shelf.generation();
-        let first = blocks_of(tip.offset, tip.offset + 1).next();
-        first.into_iter().for_each(|block| doubt(generation, block, cx));
+        blocks_of(tip.offset, tip.offset + 1)
+            .take(1)
+            .for_each(|block| doubt(generation, block, cx));
     }
 }

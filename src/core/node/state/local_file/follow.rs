@@ -29,11 +29,8 @@ pub struct NextGenerationFile {
     pub durable: Tip,
     /// Objects that the pack has removed; None if the base was fetched, since a fetched base does not record them.
     pub removed: Option<RoaringTreemap>,
-    /// This node has reported that this file is complete.
     pub said_ready: bool,
-    /// When the last step of re-chaining was made.
     pub followed: Now,
-    /// A long transaction that is being re-chained in several steps.
     pub long: Option<LongTransactionRechain>,
     /// The last step made no progress, because the current file cannot be read.
     pub stuck: bool,
@@ -41,12 +38,15 @@ pub struct NextGenerationFile {
 
 impl NextGenerationFile {
     pub fn new(shelf: Shelf, removed: Option<RoaringTreemap>, now: Now) -> NextGenerationFile {
-        let durable = shelf.tip();
-        let said_ready = false;
-        let followed = now;
-        let long = None;
-        let stuck = false;
-        NextGenerationFile { shelf, durable, removed, said_ready, followed, long, stuck }
+        NextGenerationFile {
+            durable: shelf.tip(),
+            shelf,
+            removed,
+            said_ready: false,
+            followed: now,
+            long: None,
+            stuck: false,
+        }
     }
 
     /// Progress: the last transaction, and how many bytes of the next one are done.
@@ -82,7 +82,6 @@ impl LocalFile {
         self.next.take()
     }
 
-    /// This node has reported that the next file is complete.
     pub fn note_said_ready(&mut self) {
         self.next.as_mut().expect("complete").said_ready = true;
     }
@@ -93,11 +92,10 @@ pub fn at_once_bytes(cx: &Context) -> u64 {
     AT_ONCE_STEPS * cx.setup.follow_bytes
 }
 
-/// Does the next step of re-chaining if it is due.
 pub fn poll_follow(cx: &mut Context) {
     if follow_due_us(cx).is_some_and(|due| due <= cx.now.mono_us) {
-        let said_ready = cx.file.next.as_ref().is_some_and(|next| next.said_ready);
-        let steps = if said_ready { READY_STEPS } else { 1 };
+        let is_ready = cx.file.next.as_ref().is_some_and(|next| next.said_ready);
+        let steps = if is_ready { READY_STEPS } else { 1 };
         follow_next(steps * cx.setup.follow_bytes, cx);
     }
 }
@@ -130,12 +128,11 @@ pub fn follows_in_batches(cx: &Context) -> bool {
 /// Re-chains what is missing from the next file: everything if this node has reported that it is ready, otherwise a
 /// bounded part.
 pub fn follow_at_once(cx: &mut Context) {
-    let said_ready = cx.file.next.as_ref().is_some_and(|next| next.said_ready);
+    let is_ready = cx.file.next.as_ref().is_some_and(|next| next.said_ready);
     let bytes = at_once_bytes(cx);
-    follow_next(if said_ready { u64::MAX } else { bytes }, cx);
+    follow_next(if is_ready { u64::MAX } else { bytes }, cx);
 }
 
-/// Re-chains up to `bytes_max` bytes of what is missing from the next file.
 pub fn follow_next(bytes_max: u64, cx: &mut Context) {
     let long_min = at_once_bytes(cx);
     let Some(next) = &mut cx.file.next else { return };
@@ -152,7 +149,6 @@ pub fn follow_next(bytes_max: u64, cx: &mut Context) {
     cx.disk(DiskTaskPurpose::AppendNext { generation, tip }, work);
 }
 
-/// Whether the next file's generation was elected.
 pub fn next_is_elected(cx: &Context) -> bool {
     let next = cx.file.next.as_ref().map(|next| (next.shelf.generation(), next.shelf.base_hash()));
     let current = cx.control.generation().map(|record| (record.number, record.base_hash));

@@ -55,7 +55,7 @@ pub fn holds_only_garbage(cx: &Context) -> bool {
 /// pack needs a master, and ends with an election.
 pub fn bad_for_election(cx: &Context) -> Option<u64> {
     let is_packed = examination(cx).is_some() && cx.file.next_complete().is_some();
-    local_file::bad_from(cx).filter(|_| !holds_only_garbage(cx) && !is_packed)
+    if holds_only_garbage(cx) || is_packed { None } else { local_file::bad_from(cx) }
 }
 
 pub fn note_finding(finding: DamageRelevance, cx: &mut Context) {

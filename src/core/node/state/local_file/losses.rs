@@ -24,10 +24,8 @@ const COMMITS: &str = "commits_of_epoch ";
 /// At a start the headers of the newest orphan files are read: of at most this many files, and at most this many bytes
 /// of each.
 const ORPHANS_READ_MAX: usize = 32;
-
 const HEAD_BYTES: u64 = 4096;
 
-/// Greatest number of losses that wait to be reported.
 const UNTOLD_MAX: usize = 64;
 
 /// What was cut from this node's file and is not in the replicated state yet.
@@ -43,7 +41,6 @@ impl UnreportedCutTails {
         UnreportedCutTails { untold, sent: RetryTimer::default() }
     }
 
-    /// How many losses must still be reported.
     pub fn untold(&self) -> usize {
         self.untold.len()
     }

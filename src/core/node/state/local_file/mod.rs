@@ -33,7 +33,6 @@ use crate::types::{Chain, CommitId, Epoch, Generation, Now, Oid, Seq, Tip};
 #[derive(Serialize, Deserialize)]
 pub struct LocalFile {
     shelf: Shelf,
-    /// The position up to which the disk has made the current file durable.
     durable: Tip,
     /// The handlers have not been notified of `durable` yet.
     durable_is_new: bool,
@@ -55,11 +54,9 @@ pub struct LocalFile {
     revived: Option<RoaringTreemap>,
     /// Open files of older generations, for nodes that still need them.
     old: BTreeMap<Generation, Shelf>,
-    /// The block hashes of this node's bases, by generation.
     lists: BTreeMap<Generation, (Chain, BlockListState)>,
     /// Finds conflicts and repeated commits among the newest transactions.
     checker: CommitChecker,
-    /// What has arrived of a transaction that is sent in pieces.
     incoming: TransactionAssembler,
     /// If the current file was removed from the directory while open: why its name cannot be restored.
     nameless: Option<String>,
@@ -68,7 +65,6 @@ pub struct LocalFile {
     held_nameless: Option<(Generation, Tip)>,
     /// Bytes of file data that this process has received from other nodes.
     fetched_bytes: u64,
-    /// Bytes that this process has received from other nodes for repairs.
     repair_bytes: u64,
     /// Free bytes on the disk when it was last checked; None if that is unknown.
     free_bytes: Option<u64>,
@@ -148,7 +144,6 @@ impl LocalFile {
         (is_unused && is_same && is_sound).then_some(self.shelf)
     }
 
-    /// The file is known to be committed at least up to `seq`.
     pub fn commit_to(&mut self, seq: Seq) {
         self.committed = self.committed.max(seq);
     }
@@ -161,7 +156,8 @@ impl LocalFile {
 
     /// The disk has truncated the file. All earlier appends were written before that, and nothing was appended since.
     pub fn end_cut(&mut self) {
-        (self.cutting, self.durable) = (false, self.shelf.tip());
+        self.cutting = false;
+        self.durable = self.shelf.tip();
     }
 
     pub fn note_applied_epoch(&mut self, epoch: Epoch) {
@@ -236,16 +232,6 @@ impl LocalFile {
         self.shelf.tip().offset.saturating_sub(self.shelf.base_end())
     }
 
-    /// Keeps `tip` for later and returns true if the current file has lost its name in the directory: until the name is
-    /// back, synced data does not count as durable. Otherwise returns false.
-    pub fn hold_nameless(&mut self, generation: Generation, tip: Tip) -> bool {
-        if self.nameless.is_none() {
-            return false;
-        }
-        self.held_nameless = Some((generation, tip));
-        true
-    }
-
     pub fn is_nameless(&self) -> bool {
         self.nameless.is_some()
     }
@@ -256,13 +242,8 @@ impl LocalFile {
         Some(format!("its data file was removed or replaced, and can't be put back: {why}"))
     }
 
-    /// The durable position in the current file.
     pub fn position(&self) -> Position {
-        Position {
-            generation: self.shelf.generation(),
-            base_hash: self.shelf.base_hash(),
-            tip: self.durable,
-        }
+        Position { generation: self.generation(), base_hash: self.base_hash(), tip: self.durable }
     }
 }
 
@@ -270,8 +251,8 @@ impl LocalFile {
 pub fn take_file(mut shelf: Shelf, durable: Tip, cx: &mut Context) {
     let target = shelf.name().to_string();
     // Includes transactions that only this node has acknowledged (durability `local`).
-    let shown = cx.file.committed.max(cx.file.shelf.indexed()).min(shelf.tip().seq);
-    shelf.index_to(shown);
+    let visible = cx.file.committed.max(cx.file.shelf.indexed()).min(shelf.tip().seq);
+    shelf.index_to(visible);
     shelf.cache_records(cx.setup.record_cache_bytes);
     let mut old = std::mem::replace(&mut cx.file.shelf, shelf);
     old.cache_records(0);
@@ -286,7 +267,6 @@ pub fn take_file(mut shelf: Shelf, durable: Tip, cx: &mut Context) {
     cx.file.old.insert(old.generation(), old);
 }
 
-/// Checks that no position is after the end of the current file.
 pub fn assert_frontiers(cx: &Context) {
     let tip = cx.file.shelf.tip();
     assert!(
@@ -305,11 +285,8 @@ pub fn assert_frontiers(cx: &Context) {
 
 /// Whether this node's file has the generation and the base that were elected last.
 pub fn is_current_file(cx: &Context) -> bool {
-    !members::is_witness(cx)
-        && cx.control.generation().is_some_and(|current| {
-            (current.number, current.base_hash)
-                == (cx.file.shelf.generation(), cx.file.shelf.base_hash())
-        })
+    let elected = cx.control.generation().map(|current| (current.number, current.base_hash));
+    !members::is_witness(cx) && elected == Some((cx.file.generation(), cx.file.base_hash()))
 }
 
 #[cfg(test)]

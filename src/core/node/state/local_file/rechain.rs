@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 use crate::shelf::{self, ChainSoFar, ParsedTx, Shelf};
 use crate::types::{Chain, Tip};
 
-/// Greatest number of bytes that are read at once.
 const READ_BYTES: u64 = 1 << 20;
 
 /// The state of re-chaining one long transaction. It is read and hashed in pieces, so that no step takes too long.
@@ -15,7 +14,6 @@ pub struct LongTransactionRechain {
     /// The end of the transaction before it in the current file, and its own length in bytes.
     from: Tip,
     len: usize,
-    /// What was read so far.
     #[serde(serialize_with = "crate::replay_log::at_once")]
     bytes: Vec<u8>,
     /// The old chain proves that the right bytes were read. The new chain is for the next file.
@@ -34,7 +32,6 @@ impl LongTransactionRechain {
         }
     }
 
-    /// Number of bytes that were read.
     pub fn done(&self) -> usize {
         self.bytes.len()
     }

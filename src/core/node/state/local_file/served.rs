@@ -16,7 +16,6 @@ use crate::types::{Chain, Generation, Seq};
 pub struct ServedFile {
     pub generation: Generation,
     pub name: String,
-    /// Bytes that tools can see.
     pub len: u64,
 }
 
@@ -58,12 +57,10 @@ impl LocalFile {
         (seq, shelf.end_of(seq).unwrap_or(shelf.base_end()))
     }
 
-    /// Keeps the block list of one of this node's bases.
     pub fn keep_list(&mut self, generation: Generation, base: Chain, blocks: Arc<BaseBlockHashes>) {
         self.put_list(generation, base, BlockListState::Here(blocks));
     }
 
-    /// The list of a base's blocks, if this node has it.
     pub fn list_here(&self, generation: Generation, base: Chain) -> Option<Arc<BaseBlockHashes>> {
         match self.lists.get(&generation) {
             Some((of, BlockListState::Here(blocks))) if *of == base => Some(blocks.clone()),
@@ -92,12 +89,11 @@ impl LocalFile {
         self.old.remove(&generation)
     }
 
-    pub fn close_old(&mut self, is_it: impl Fn(&str) -> bool) {
-        self.old.retain(|_, shelf| !is_it(shelf.name()));
+    pub fn close_old(&mut self, is_wanted: impl Fn(&str) -> bool) {
+        self.old.retain(|_, shelf| !is_wanted(shelf.name()));
     }
 }
 
-/// Whether tools may copy this node's files.
 pub fn may_give(extent: VisibleExtent, cx: &Context) -> Result<(), Refusal> {
     let shelf = &cx.file.shelf;
     let recovers = cx.voter.recovering().is_some();
@@ -117,18 +113,17 @@ pub fn may_give(extent: VisibleExtent, cx: &Context) -> Result<(), Refusal> {
     Err(format!("{} {why}: ask another node", cx.setup.me.name).into())
 }
 
-/// The file with this base, if this node has it and may serve it.
 pub fn file_of<'a>(generation: u64, base_hash: &[u8], cx: &'a Context) -> Option<&'a Shelf> {
     // A node that has lost data itself is no source for others.
     if cx.voter.quarantined().is_some() || cx.voter.recovering().is_some() {
         return None;
     }
-    let is_it = |shelf: &&Shelf| {
+    let is_wanted = |shelf: &&Shelf| {
         shelf.generation().0 == generation && shelf.base_hash().0[..] == *base_hash
     };
     // Nodes that do not have the state of a restore fetch its base before the election.
     let next = cx.file.next.as_ref().map(|next| &next.shelf).filter(|next| next.is_restored());
-    [&cx.file.shelf].into_iter().chain(cx.file.old.values()).chain(next).find(is_it)
+    [&cx.file.shelf].into_iter().chain(cx.file.old.values()).chain(next).find(is_wanted)
 }
 
 /// Marks as suspect the blocks in which this node's own list of a base differs from the agreed list, which has just
@@ -139,13 +134,10 @@ pub fn suspect_by_list(
     agreed: &BaseBlockHashes,
     cx: &mut Context,
 ) {
-    let Some((of, BlockListState::Damaged(ours))) = cx.file.lists.get(&generation) else {
-        return;
+    let wrong = match cx.file.lists.get(&generation) {
+        Some((of, BlockListState::Damaged(ours))) if *of == base => agreed.differing(ours),
+        _ => return,
     };
-    if *of != base {
-        return;
-    }
-    let wrong = agreed.differing(ours);
     for (from, to) in wrong {
         blocks_of(from, to).for_each(|block| local_file::doubt(generation, block, cx));
     }

@@ -24,7 +24,6 @@ const MEASURE_EVERY_BYTES: u64 = 256 << 10;
 pub struct SpaceLimit {
     measured: RetryTimer,
     generation: Generation,
-    /// The end of the file in memory at that time.
     tip_offset: u64,
     /// The length at which the file would have used up the free space and the reserve.
     end_offset_max: u64,
@@ -54,7 +53,6 @@ impl LocalFile {
         }
     }
 
-    /// The bytes of new commits for which there is space.
     pub fn commit_space_bytes(&self) -> u64 {
         self.bytes_until(RESERVE_BYTES + MARGIN_BYTES)
     }
@@ -63,7 +61,6 @@ impl LocalFile {
         self.commit_space_bytes() < FULL_BELOW_BYTES || self.awaits_space()
     }
 
-    /// Whether this slave takes no appends until there is more space.
     pub fn awaits_space(&self) -> bool {
         self.space.as_ref().is_some_and(|space| space.awaited_bytes.is_some())
     }

@@ -23,7 +23,6 @@ const SYNCS_PER_NOTE: u64 = 20;
 /// During an election, `note_synced` waits this long after the last note.
 const NOTE_IN_ELECTION_MS: u64 = 120_000;
 
-/// Why a task was started.
 #[derive(Serialize, Deserialize)]
 pub enum DiskTaskPurpose {
     /// Transactions were appended to the current file, up to `tip`.
@@ -84,7 +83,6 @@ pub struct LastSyncMarker {
     at: Now,
 }
 
-/// A disk task that has not ended.
 #[derive(Serialize, Deserialize)]
 struct PendingDiskTask {
     purpose: DiskTaskPurpose,
@@ -98,21 +96,19 @@ pub struct PendingDiskTasks {
     begun: u64,
     /// Unfinished tasks. The disk does them in this order.
     under_way: BTreeMap<u64, PendingDiskTask>,
-    /// Bytes that all unfinished tasks write.
     bytes: u64,
     /// When the last task ended. The next task has waited for the disk until then.
     ended: Now,
     /// How long some of the last syncs took, in milliseconds. They do not overlap, so one slow sync is in only one of
     /// them.
     samples_ms: [u64; 5],
-    /// When the newest of the sampled syncs ended.
     sampled: Now,
     recent_sync: RecentDuration,
 }
 
 impl PendingDiskTasks {
-    pub fn has(&self, is_it: impl Fn(&DiskTaskPurpose) -> bool) -> bool {
-        self.under_way.values().any(|task| is_it(&task.purpose))
+    pub fn has(&self, is_wanted: impl Fn(&DiskTaskPurpose) -> bool) -> bool {
+        self.under_way.values().any(|task| is_wanted(&task.purpose))
     }
 
     /// How long the disk has been working on the oldest task, minus the time that a slow disk needs for all the bytes
@@ -158,7 +154,6 @@ impl PendingDiskTasks {
         self.recent_sync.note(ms, now);
     }
 
-    /// How long the last finished syncs have taken, in milliseconds.
     pub fn sync_ms(&self, now: Now) -> u64 {
         self.recent_sync.ms(now)
     }
@@ -192,7 +187,9 @@ impl LocalFile {
         if tip.seq > self.shelf.tip().seq {
             return; // It was cut back in the meantime.
         }
-        if self.hold_nameless(generation, tip) {
+        if self.is_nameless() {
+            // Until the file has its name in the directory again, synced data does not count as durable.
+            self.held_nameless = Some((generation, tip));
             return;
         }
         self.shelf.written_to(tip.offset);
@@ -201,7 +198,6 @@ impl LocalFile {
         self.durable_is_new = true;
     }
 
-    /// The disk has everything up to `tip` in the next generation's file.
     pub fn on_next_appended(&mut self, generation: Generation, tip: Tip) {
         match &mut self.next {
             Some(next) if next.shelf.generation() == generation => {
@@ -281,9 +277,8 @@ pub fn end_task(task: u64, cx: &mut Context) -> Option<DiskTaskPurpose> {
     cx.tasks.end(task, cx.now, cx.setup.timing.disk_bytes_per_s_min)
 }
 
-/// How long syncs take, if the disk is slow enough to be reported.
 pub fn slow_disk_ms(cx: &Context) -> Option<u64> {
-    cx.tasks.slow_ms(cx.now).filter(|_| cx.setup.timing.reports_times)
+    if cx.setup.timing.reports_times { cx.tasks.slow_ms(cx.now) } else { None }
 }
 
 #[cfg(test)]

@@ -26,7 +26,6 @@ impl TransactionPiece {
         Ok(TransactionPiece { end, offset: piece.offset, data: piece.data })
     }
 
-    /// Identifies the transaction that the piece belongs to.
     pub fn key(&self, generation: Generation, base_hash: Chain, prev: Tip) -> TransactionKey {
         TransactionKey { generation, base_hash, prev, end: self.end }
     }
@@ -70,7 +69,6 @@ impl LocalFile {
         self.incoming.after(shelf.generation(), shelf.base_hash(), &shelf.tip())
     }
 
-    /// `incoming_after_tip`, encoded for a reply to the master.
     pub fn incoming_told(&self) -> Option<pb::Incoming> {
         let (end, bytes) = self.incoming_after_tip()?;
         Some(pb::Incoming { end: Some(wire::put_tip(&end)), bytes })

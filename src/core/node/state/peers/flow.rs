@@ -17,7 +17,6 @@ const HEARD_HEARTBEATS: u64 = 4;
 /// The interval of keepalives. It is independent of the configuration, which may differ between the ends of a link.
 const KEEPALIVE_EVERY_MS: u64 = 300;
 
-/// The result of the last check for stalled links.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct StallCheckResult {
     at: Now,
@@ -105,10 +104,8 @@ fn need(id: NodeId, beat: &Beat, cx: &Context) -> DataExpectedFromMaster {
             && !is_damaged(local_file::rot_report(cx).as_ref())
     };
     if is_behind && is_ready() {
-        DataExpectedFromMaster::DataAfter((
-            tip,
-            cx.file.incoming_after_tip().map_or(0, |(_, bytes)| bytes),
-        ))
+        let incoming_bytes = cx.file.incoming_after_tip().map_or(0, |(_, bytes)| bytes);
+        DataExpectedFromMaster::DataAfter((tip, incoming_bytes))
     } else {
         DataExpectedFromMaster::Nothing
     }
@@ -117,18 +114,24 @@ fn need(id: NodeId, beat: &Beat, cx: &Context) -> DataExpectedFromMaster {
 fn send_keepalives(cx: &mut Context) {
     let is_due = cx.peers.checked.keepalive.take(KEEPALIVE_EVERY_MS, cx.now);
     for id in others(cx) {
-        let is_heard = super::is_heard(id, cx) || mutant!(DeafPeerIgnored);
-        let beat = cx.peers.health.beat(id).filter(|_| is_heard);
+        if !super::is_heard(id, cx) && !mutant!(DeafPeerIgnored) {
+            continue;
+        }
         // A peer of 0.3.0 would close the connection.
-        let Some(flow) = beat.and_then(|beat| beat.flow.as_ref()) else { continue };
+        let Some(flow) = cx.peers.health.beat(id).and_then(|beat| beat.flow.as_ref()) else {
+            continue;
+        };
         if flow.wants_probes.contains(&cx.setup.id.0)
             && let Some(probe) = cx.peers.flow.take_probe(id, cx.now)
         {
             cx.send(id, Kind::Keepalive(probe));
         }
         // The lane `Control` needs no keepalives, because it carries the heartbeats.
-        for lane in [Lane::Live, Lane::Requests].into_iter().filter(|_| is_due) {
-            cx.send(id, Kind::Keepalive(Keepalive { lane: lane.into(), ..Keepalive::default() }));
+        if is_due {
+            for lane in [Lane::Live, Lane::Requests] {
+                let keepalive = Keepalive { lane: lane.into(), ..Keepalive::default() };
+                cx.send(id, Kind::Keepalive(keepalive));
+            }
         }
     }
 }
@@ -156,5 +159,5 @@ fn update_stalled(own: &Beat, cx: &mut Context) {
         }
     }
     cx.peers.checked.is_cut_off = is_cut_off && !mutant!(StalledStaysInStep);
-    cx.peers.checked.stalled = if mutant!(StalledStaysInStep) { Vec::new() } else { stalled };
+    cx.peers.checked.stalled = if !mutant!(StalledStaysInStep) { stalled } else { Vec::new() };
 }

@@ -15,16 +15,15 @@ use packmaster_proto::control::Barrier;
 use packmaster_proto::control::command::Kind as CommandKind;
 
 use crate::delays::PROPOSE_AGAIN_MS;
-use crate::node::state::{Context, DiskTaskPurpose, PromiseRecoveryStage, consensus, members};
-use crate::storage::task::{DiskTask, RECOVERING};
+use crate::node::state::{Context, PromiseRecoveryStage, consensus, local_file, members};
+use crate::storage::task::RECOVERING;
 
-/// Proposes a barrier if this node has lost its promise.
 pub fn poll_barrier(cx: &mut Context) {
     // A witness has acknowledged no data, so it has none to recover.
     if cx.voter.recovering.is_some() && cx.control.mastership().is_some() && members::is_witness(cx)
     {
         cx.voter.recovering = None;
-        cx.disk(DiskTaskPurpose::Housekeeping, DiskTask::Remove { names: vec![RECOVERING.into()] });
+        local_file::remove(vec![RECOVERING.into()], cx);
     }
     let Some(PromiseRecoveryStage::Unknown { barrier_proposed }) = &mut cx.voter.lost_promise
     else {
@@ -33,7 +32,6 @@ pub fn poll_barrier(cx: &mut Context) {
     if cx.voter.amnesia_check.is_some() || !barrier_proposed.take(PROPOSE_AGAIN_MS, cx.now) {
         return;
     }
-    let node = cx.setup.id.0;
-    let boot = cx.setup.boot.0;
-    consensus::propose(CommandKind::Barrier(Barrier { node, boot }), cx);
+    let barrier = Barrier { node: cx.setup.id.0, boot: cx.setup.boot.0 };
+    consensus::propose(CommandKind::Barrier(barrier), cx);
 }

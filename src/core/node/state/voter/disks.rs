@@ -20,10 +20,8 @@ use crate::delays::LEAD_FOR_STALE_MS;
 use crate::node::state::{Context, members, peers};
 use crate::types::NodeId;
 
-/// A member's newer disk, and the disk that it replaces.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub struct DiskReplacement {
-    /// The disk that this node's state had for the member.
     replaces: [u8; 16],
     uuid: [u8; 16],
 }
@@ -83,8 +81,7 @@ pub(super) fn bind_to_disk(view: &mut PeerView, cx: &Context) {
         return;
     }
     // A node of 0.2.0 believes any accuser. So this node first waits for what the member reports about its disk.
-    let answers = peers::is_heard(id, cx) && cx.peers.health().beat(id).is_some();
-    if answers || members::other_disk(id, cx).is_some() {
+    if peers::live_heartbeat(id, cx).is_some() || members::other_disk(id, cx).is_some() {
         let disk = cx.control.member(id).and_then(|member| member.disk_uuid);
         view.disk_uuid = disk.map(|uuid| Bytes::copy_from_slice(&uuid)).unwrap_or_default();
     }
@@ -102,17 +99,14 @@ pub(super) fn find_leader_for(stale: &Beat, cx: &mut Context) {
         let view = stale.views.iter().find(|view| view.node == id.0);
         view.zip(disk).is_some_and(|(view, disk)| view.disk_uuid[..] == disk)
     };
-    let takes_part = |id: NodeId| {
-        peers::is_heard(id, cx) && cx.peers.health().beat(id).is_some_and(|beat| beat.takes_part)
-    };
-    let transfer_target =
-        cx.control.raft_voters().into_iter().find(|id| is_known(*id) && takes_part(*id));
-    if let Some(transfer_target) = transfer_target
+    let takes_part = |id| peers::live_heartbeat(id, cx).is_some_and(|beat| beat.takes_part);
+    let leader = cx.control.raft_voters().into_iter().find(|id| is_known(*id) && takes_part(*id));
+    if let Some(leader) = leader
         && cx.voter.led_for_stale.take(LEAD_FOR_STALE_MS, cx.now)
     {
         slog::info!(cx.log, "a member does not know this node's disk yet, so another node is asked to lead Raft";
-            "to" => cx.control.name_of(transfer_target));
-        cx.raft.driver_mut().transfer_leader(transfer_target);
+            "to" => cx.control.name_of(leader));
+        cx.raft.driver_mut().transfer_leader(leader);
     }
 }
 

@@ -54,7 +54,7 @@ pub fn is_plausible_epoch(
     cx: &mut Context,
 ) -> bool {
     let ours = cx.voter.promised.max(cx.control.epoch());
-    let ahead = if mutant!(FarEpochBelieved) { EPOCH_MAX } else { EPOCH_AHEAD_MAX };
+    let ahead = if !mutant!(FarEpochBelieved) { EPOCH_AHEAD_MAX } else { EPOCH_MAX };
     let near = within(what, epoch.0, ours.0, ahead);
     if near.is_ok() && epoch.0 < EPOCH_MAX {
         return true;
@@ -69,12 +69,12 @@ pub fn is_plausible_epoch(
 /// replays past fences. In a cluster of several nodes, the others have the right file.
 pub fn other_file(cx: &Context) -> Option<String> {
     let alone = cx.control.voters() == [cx.setup.id] && cx.raft.driver().is_up_to_date();
-    let current = cx.control.generation().filter(|_| alone)?;
+    let current = cx.control.generation()?;
     let file = cx.file.position();
     let is_older = file.generation < current.number;
     // With a witness or a learner, the only voter has a blank file while it reconstructs its own.
     let is_lost = cx.voter.recovering.is_some() && cx.file.shelf().is_placeholder();
-    if is_older || is_lost || file.same_file(current.number, current.base_hash) {
+    if !alone || is_older || is_lost || file.same_file(current.number, current.base_hash) {
         return None;
     }
     let command = begin_anew(&cx.setup.process);
@@ -90,12 +90,13 @@ pub fn other_file(cx: &Context) -> Option<String> {
 /// is also unknown if other nodes have heard of a greater one, since the file was then too short before the damage
 /// was found.
 pub fn bound(cx: &Context) -> Option<Position> {
-    let loss = cx.voter.recovering.filter(|_| cx.voter.quarantined().is_none())?;
-    let tip = loss.bound.filter(|tip| !voter::is_remembered_beyond(loss.epoch, tip.seq, cx))?;
-    let known = Some(loss.generation).filter(|generation| generation.0 != u64::MAX);
-    let generation = known.unwrap_or_default();
-    let base_hash = Chain::default();
-    Some(Position { generation, base_hash, tip })
+    let loss = cx.voter.recovering?;
+    let tip = loss.bound?;
+    if cx.voter.quarantined().is_some() || voter::is_remembered_beyond(loss.epoch, tip.seq, cx) {
+        return None;
+    }
+    let generation = if loss.generation.0 == u64::MAX { Generation(0) } else { loss.generation };
+    Some(Position { generation, base_hash: Chain::default(), tip })
 }
 
 /// Whether the generation in a report agrees with the heartbeats of the same process. This matters only for the
@@ -106,13 +107,13 @@ fn agrees_with_heartbeat(from: NodeId, report: &VoterPositionReport, cx: &mut Co
         return true;
     }
     let beat = cx.peers.health().beat(from).filter(|beat| beat.boot == report.boot.0);
-    let told = beat.and_then(|beat| beat.position.as_ref()).map(|position| position.generation);
+    let reported = beat.and_then(|beat| beat.position.as_ref()).map(|position| position.generation);
     let theirs = report.position.generation.0;
-    if let Some(ours) = told.filter(|told| *told != theirs) {
+    if let Some(ours) = reported.filter(|reported| *reported != theirs) {
         let number = ImplausibleNumber { what: "generation of its file", theirs, ours };
         consensus::report_implausible(from, &number.to_string(), cx);
     }
-    told == Some(theirs)
+    reported == Some(theirs)
 }
 
 /// A voter has reported its position to this node as the Raft leader.
@@ -125,6 +126,7 @@ pub fn on_fence_report(from: NodeId, report: FenceReport, cx: &mut Context) -> H
             Some((PackId(report.next_pack), Generation(number), base))
         }
     };
+    let bound = report.bound.as_ref().map(|bound| wire::position("bound", Some(bound)));
     let report = VoterPositionReport {
         epoch: Epoch(report.epoch),
         boot: BootId(report.boot),
@@ -136,10 +138,7 @@ pub fn on_fence_report(from: NodeId, report: FenceReport, cx: &mut Context) -> H
         failing: report.failing,
         bad_from: report.bad_from.checked_sub(1),
         recovering: report.recovering,
-        bound: match &report.bound {
-            None => None,
-            some => Some(wire::position("bound", some.as_ref()).map_err(text)?),
-        },
+        bound: bound.transpose().map_err(text)?,
     };
     if !agrees_with_heartbeat(from, &report, cx) {
         return Ok(());

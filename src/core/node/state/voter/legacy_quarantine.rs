@@ -15,12 +15,10 @@
 
 use packmaster_proto::control::Beat;
 
-use crate::node::state::{
-    Context, DiskTaskPurpose, VotingEligibilityChange, members, peers, voter,
-};
+use crate::node::state::{Context, VotingEligibilityChange, local_file, members, peers, voter};
 use crate::replication::wire::{self, Position};
 use crate::storage::loss::LossBound;
-use crate::storage::task::{AMNESIAC, DiskTask};
+use crate::storage::task::AMNESIAC;
 use crate::types::NodeId;
 
 /// Ends the quarantine if its marker file is unconfirmed and the other voters disprove it.
@@ -48,20 +46,20 @@ pub fn end_quarantine_if_disproved(cx: &mut Context) {
         "the quarantine of this node ends: its disk has replaced another one, and no voter knows of anything that it \
          lacks"
     );
-    cx.disk(DiskTaskPurpose::Housekeeping, DiskTask::Remove { names: vec![AMNESIAC.into()] });
+    local_file::remove(vec![AMNESIAC.into()], cx);
     voter::take_part(VotingEligibilityChange::Acquitted, cx);
     cx.heartbeat_soon();
 }
 
 /// The heartbeats of all other voters; None unless all answer. The only voter asks all other members.
 fn heartbeats_of_voters(cx: &Context) -> Option<Vec<&Beat>> {
-    let mut asked: Vec<NodeId> = cx.control.raft_voters();
-    if asked == [cx.setup.id] {
-        asked = cx.control.members().map(|member| member.id).collect();
+    let mut voters: Vec<NodeId> = cx.control.raft_voters();
+    if voters == [cx.setup.id] {
+        voters = cx.control.members().map(|member| member.id).collect();
     }
-    asked.retain(|id| *id != cx.setup.id);
-    let beat = |id: &NodeId| cx.peers.health().beat(*id).filter(|_| peers::is_heard(*id, cx));
-    asked.iter().map(beat).collect::<Option<Vec<_>>>().filter(|beats| !beats.is_empty())
+    voters.retain(|id| *id != cx.setup.id);
+    let beat = |id: &NodeId| peers::live_heartbeat(*id, cx);
+    voters.iter().map(beat).collect::<Option<Vec<_>>>().filter(|beats| !beats.is_empty())
 }
 
 fn recover_up_to(Position { generation, tip, .. }: Position, cx: &mut Context) {
@@ -72,6 +70,5 @@ fn recover_up_to(Position { generation, tip, .. }: Position, cx: &mut Context) {
     }
     let epoch = cx.voter.promised.max(tip.epoch);
     let loss = LossBound { epoch, generation, end: tip.offset, bound: Some(tip) };
-    cx.voter.begin_recovery(loss);
-    cx.disk(DiskTaskPurpose::Housekeeping, DiskTask::NoteLoss(loss));
+    voter::record_loss(loss, cx);
 }

@@ -20,8 +20,9 @@ pub use self::{
     rejoin::*, rollback_check::*, standing::*,
 };
 use crate::delays::RetryTimer;
-use crate::node::state::{Context, Event};
+use crate::node::state::{Context, DiskTaskPurpose, Event};
 use crate::storage::loss::LossBound;
+use crate::storage::task::DiskTask;
 use crate::types::{BootId, Epoch, NodeId};
 
 /// What an administrator can do about a node whose disk has forgotten its promises or its votes. Messages add this
@@ -59,9 +60,7 @@ pub struct Voter {
     unrestored_at: Option<u64>,
     /// For each member that has lost its Raft log: the process whose `Rejoin` was applied here.
     rejoined: BTreeMap<NodeId, BootId>,
-    /// On the leader: when each rejoining member was last helped.
     rejoin_helped: BTreeMap<NodeId, RetryTimer>,
-    /// Members whose disks were replaced by commands that this node has not applied yet.
     newer_disks: BTreeMap<NodeId, DiskReplacement>,
     /// When this node last gave up leading Raft, since a member did not know its disk.
     led_for_stale: RetryTimer,
@@ -104,7 +103,6 @@ impl Voter {
         self.promised = epoch;
     }
 
-    /// `leader` gets a report as soon as the promise of `epoch` is durable.
     pub fn report_later(&mut self, epoch: Epoch, leader: NodeId) {
         self.fence_asked_by = Some((epoch, leader));
     }
@@ -130,6 +128,12 @@ impl Voter {
     }
 }
 
+/// Begins recovery, and has the disk record the loss for later processes.
+pub fn record_loss(loss: LossBound, cx: &mut Context) {
+    cx.voter.begin_recovery(loss);
+    cx.disk(DiskTaskPurpose::Housekeeping, DiskTask::NoteLoss(loss));
+}
+
 /// The disk has the promise of `epoch`. Returns the Raft leader that waits for this node's position in that epoch.
 pub fn on_promise_durable(epoch: Epoch, cx: &mut Context) -> Option<NodeId> {
     cx.voter.promise_durable = epoch;
@@ -137,7 +141,7 @@ pub fn on_promise_durable(epoch: Epoch, cx: &mut Context) -> Option<NodeId> {
         cx.voter.change(VotingEligibilityChange::PromiseReplaced);
         cx.emit(Event::TakesPart);
     }
-    cx.voter.fence_asked_by.take_if(|(asked, _)| *asked == epoch).map(|(_, leader)| leader)
+    cx.voter.fence_asked_by.take_if(|(requested, _)| *requested == epoch).map(|(_, leader)| leader)
 }
 
 /// Applies a change that removes one of the reasons why this node may not vote or acknowledge.

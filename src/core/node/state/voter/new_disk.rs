@@ -20,7 +20,7 @@
 //! all members still report that they are new.
 
 use crate::node::state::{
-    Context, DiskTaskPurpose, RaftLogCondition, VotingEligibilityChange, voter,
+    Context, DiskTaskPurpose, RaftLogCondition, VotingEligibilityChange, local_file, voter,
 };
 use crate::storage::promise;
 use crate::storage::task::DiskTask;
@@ -31,7 +31,6 @@ pub fn is_blank_in_raft(cx: &Context) -> bool {
     cx.raft.driver().is_blank() && cx.voter.raft_log != RaftLogCondition::Lost
 }
 
-/// Takes part in forming a cluster if all members are new.
 pub fn poll_new_disk(cx: &mut Context) {
     if !cx.voter.is_new() || cx.tasks.has(|purpose| matches!(purpose, DiskTaskPurpose::Founded)) {
         return;
@@ -51,7 +50,6 @@ pub fn poll_new_disk(cx: &mut Context) {
     }
 }
 
-/// The ids of the founding members, if the cluster is new.
 pub fn founders(cx: &Context) -> Vec<u64> {
     cx.control.members().map(|member| member.id.0).collect()
 }
@@ -75,11 +73,7 @@ pub fn other_founders(cx: &Context) -> Option<String> {
 pub fn on_founded(cx: &mut Context) {
     if cx.voter.raft_log == RaftLogCondition::Newcomer {
         // If the promise stayed, the next process would assume that the cluster has been formed.
-        cx.disk(
-            DiskTaskPurpose::Housekeeping,
-            DiskTask::Remove { names: vec![promise::NAME.into()] },
-        );
-        return;
+        return local_file::remove(vec![promise::NAME.into()], cx);
     }
     voter::take_part(VotingEligibilityChange::Founded, cx);
     cx.heartbeat_soon();

@@ -15,7 +15,8 @@ use packmaster_proto::control::{Beat, OddityKind};
 
 use crate::control::is_successor;
 use crate::node::state::{
-    Context, DiskTaskPurpose, OwnDiskTrust, VotingEligibilityChange, consensus, peers, voter,
+    Context, DiskTaskPurpose, OwnDiskTrust, VotingEligibilityChange, consensus, members, peers,
+    voter,
 };
 use crate::plausible::PeerClaimKind;
 use crate::policy::quorums::reports_needed;
@@ -25,11 +26,8 @@ use crate::types::NodeId;
 
 /// Marks an outdated disk for a rejoin as soon as the other nodes can admit this node.
 pub fn poll_outdated(cx: &mut Context) {
-    if !cx.voter.is_amnesiac() {
-        return;
-    }
-    let is_marked = cx.tasks.has(|purpose| matches!(purpose, DiskTaskPurpose::Outdated));
-    if is_marked {
+    let is_marker = |purpose: &DiskTaskPurpose| matches!(purpose, DiskTaskPurpose::Outdated);
+    if !cx.voter.is_amnesiac() || cx.tasks.has(is_marker) {
         return;
     }
     if matches!(cx.voter.trust, OwnDiskTrust::Superseded(_)) || others_have_a_leader(cx) {
@@ -58,13 +56,8 @@ pub fn on_successor(from: NodeId, beat: &Beat, cx: &mut Context) {
     if !is_of_successor(beat, cx) || beat.raft_leader == 0 {
         return;
     }
-    // A learner never campaigns, so it remembers a leader that is long gone or has stepped down.
-    let leads = |id: NodeId| {
-        cx.peers.health().beat(id).is_none_or(|heartbeat| heartbeat.raft_leader == id.0)
-    };
-    let is_there = |id: NodeId| id == cx.setup.id || peers::is_heard(id, cx) && leads(id);
     // A Raft leader does not prove that the old cluster works: nodes that have lost their data may still vote.
-    if cx.raft.driver().leader().is_some_and(is_there) && can_elect_without(from, cx) {
+    if members::present_leader(cx).is_some() && can_elect_without(from, cx) {
         let what = "it belongs to a cluster that `packmaster ctl rescue` has created from this cluster's data. Clients \
             must use only one of the two clusters: stop the nodes of the other one";
         return consensus::on_peer_odd(from, OddityKind::Stranger, what, cx);
@@ -108,8 +101,7 @@ fn can_elect_without(gone: NodeId, cx: &Context) -> bool {
 
 /// Whether a cluster was created by a rescue from this node's cluster, and could admit this node.
 pub fn has_successor(cx: &Context) -> bool {
-    let members = cx.control.members().filter(|member| peers::is_heard(member.id, cx));
-    let mut beats = members.filter_map(|member| cx.peers.health().beat(member.id));
+    let mut beats = cx.control.members().filter_map(|member| peers::live_heartbeat(member.id, cx));
     beats.any(|beat| is_of_successor(beat, cx) && beat.raft_leader != 0)
 }
 
@@ -128,13 +120,11 @@ fn others_have_a_leader(cx: &Context) -> bool {
     let voters = cx.control.raft_voters();
     let others: Vec<NodeId> = voters.iter().copied().filter(|id| *id != cx.setup.id).collect();
     let leads =
-        |id: &NodeId| cx.peers.health().beat(*id).is_some_and(|beat| beat.raft_leader == id.0);
+        |id: &NodeId| peers::live_heartbeat(*id, cx).is_some_and(|beat| beat.raft_leader == id.0);
     let most = majority(voters.len());
     let silence_ms = cx.setup.timing.silence_ms;
     let can_elect = cx.peers.health().elect_among(&others, most, silence_ms, cx.now);
-    can_elect
-        && others.iter().any(|id| peers::is_heard(*id, cx) && leads(id))
-        && !mutant!(AmnesiacTakesPart)
+    can_elect && others.iter().any(leads) && !mutant!(AmnesiacTakesPart)
 }
 
 #[cfg(test)]

@@ -41,12 +41,11 @@ pub fn poll_rejoins(cx: &mut Context) {
     if !cx.raft.driver().is_leader() {
         return;
     }
-    let waits = |node: &NodeId| {
-        let beat = cx.peers.health().beat(*node).filter(|beat| beat.rejoins);
-        beat.filter(|_| peers::is_heard(*node, cx)).map(|beat| (*node, BootId(beat.boot)))
+    let rejoining = |node| {
+        let beat = peers::live_heartbeat(node, cx)?;
+        beat.rejoins.then_some((node, BootId(beat.boot)))
     };
-    let members: Vec<NodeId> = cx.control.members().map(|member| member.id).collect();
-    let waiting: Vec<(NodeId, BootId)> = members.iter().filter_map(waits).collect();
+    let waiting: Vec<_> = cx.control.members().filter_map(|member| rejoining(member.id)).collect();
     for (node, boot) in waiting {
         let helped = cx.voter.rejoin_helped.entry(node).or_default();
         if !helped.take(PROPOSE_AGAIN_MS, cx.now) {

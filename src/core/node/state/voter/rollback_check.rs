@@ -103,17 +103,15 @@ pub fn is_silent(cx: &Context) -> bool {
 pub fn is_remembered_beyond(epoch: Epoch, durable: Seq, cx: &Context) -> bool {
     let me = cx.setup.id;
     let others = cx.control.members().filter(|member| member.id != me);
-    others.filter_map(|member| Some((member.id, cx.peers.health().beat(member.id)?))).any(
-        |(id, beat)| {
-            beat.views.iter().filter(|view| view.node == me.0).any(|view| {
-                view.acked_epoch == epoch.0
-                    && view.acked_seq > durable.0
-                    // A peer that has heard of a transaction also has it, unless it is a witness.
-                    // Other claims are wrong.
-                    && (view.acked_seq <= beat.written_seq || cx.control.is_witness(id))
-            })
-        },
-    )
+    let mut beats =
+        others.filter_map(|member| Some((member.id, cx.peers.health().beat(member.id)?)));
+    beats.any(|(id, beat)| {
+        // A peer that has heard of a transaction also has it, unless it is a witness. Other claims are wrong.
+        let is_credible = |seq| seq <= beat.written_seq || cx.control.is_witness(id);
+        let views =
+            beat.views.iter().filter(|view| view.node == me.0 && view.acked_epoch == epoch.0);
+        views.map(|view| view.acked_seq).any(|seq| seq > durable.0 && is_credible(seq))
+    })
 }
 
 /// What this node knows of the others, from their messages and from the replicated state.
@@ -127,12 +125,10 @@ pub fn views(cx: &Context) -> Vec<PeerView> {
     views
 }
 
-/// Compares this node's disk with a peer's view of this node.
 pub fn on_view_of_me(from: NodeId, beat: &Beat, cx: &mut Context) {
     let me = cx.setup.id.0;
     let view = beat.views.iter().find(|view| view.node == me).cloned();
-    let view = view.map_or(RollbackVerdict::Fine, |view| check_peer_view(from, beat, &view, cx));
-    match view {
+    match view.map_or(RollbackVerdict::Fine, |view| check_peer_view(from, beat, &view, cx)) {
         RollbackVerdict::Fine => {
             cx.peers.claims_mut().withdraw(from, PeerClaimKind::DiskForgotten);
             cx.peers.claims_mut().withdraw(from, PeerClaimKind::Unsettled);
@@ -148,8 +144,8 @@ pub fn on_view_of_me(from: NodeId, beat: &Beat, cx: &mut Context) {
             }
         }
     }
-    if let Some(proof) = &mut cx.voter.amnesia_check {
-        proof.heard.insert(from, beat.raft_applied);
+    if let Some(check) = &mut cx.voter.amnesia_check {
+        check.heard.insert(from, beat.raft_applied);
     }
 }
 
@@ -190,7 +186,7 @@ fn check_peer_view(
         }
         return RollbackVerdict::Unsettled;
     }
-    let tip = cx.voter.amnesia_check.as_ref().map_or(cx.file.tip().seq, |proof| proof.had);
+    let tip = cx.voter.amnesia_check.as_ref().map_or(cx.file.tip().seq, |check| check.had);
     let below = view.acked_epoch == promised
         // This uses the written position instead of the durable one: at a flip, the new file can be a few writes
         // behind the old one, which has what was acknowledged.
@@ -203,9 +199,8 @@ fn check_peer_view(
     }
     // A node remembers an acknowledgement only if its own file has the same chain there, or it is a witness.
     if view.acked_seq > beat.written_seq && !cx.control.is_witness(from) && !mutant!(ViewBelieved) {
-        let theirs = view.acked_seq;
-        let ours = beat.written_seq;
-        if let Err(number) = within("seq that we had", theirs, ours, SEQ_AHEAD_MAX) {
+        let near = within("seq that we had", view.acked_seq, beat.written_seq, SEQ_AHEAD_MAX);
+        if let Err(number) = near {
             consensus::report_implausible(from, &number.to_string(), cx);
         }
         return RollbackVerdict::Fine;
@@ -250,22 +245,21 @@ pub fn mark_amnesiac(cx: &mut Context) {
     cx.heartbeat_soon();
 }
 
-/// Ends the rollback check if this node may take part.
 pub fn poll_rollback_check(cx: &mut Context) {
-    let Some(proof) = &cx.voter.amnesia_check else { return };
-    let heard = |id: NodeId| id == cx.setup.id || proof.heard.contains_key(&id);
+    let Some(check) = &cx.voter.amnesia_check else { return };
+    let heard = |id: NodeId| id == cx.setup.id || check.heard.contains_key(&id);
     let heard_all = cx.control.members().all(|member| heard(member.id)) || mutant!(ProvedUnheard);
     let applied = cx.raft.driver().applied();
     let caught_up =
-        proof.heard.values().all(|theirs| applied >= *theirs) || mutant!(ProvedWithoutLog);
+        check.heard.values().all(|theirs| applied >= *theirs) || mutant!(ProvedWithoutLog);
     let known = heard_all && caught_up;
     let silence_ms = cx.setup.timing.silence_ms;
-    let waited = cx.now.since_ms(proof.since) >= silence_ms;
+    let waited = cx.now.since_ms(check.since) >= silence_ms;
     // Learners cannot elect a leader. If they counted, two of three voters could wait for each other.
     let voters = cx.control.raft_voters();
     let most = majority(voters.len());
     let others: Vec<NodeId> =
-        proof.heard.keys().copied().filter(|id| voters.contains(id)).collect();
+        check.heard.keys().copied().filter(|id| voters.contains(id)).collect();
     let mine = usize::from(voters.contains(&cx.setup.id));
     let majority_heard = others.len() + mine >= most || mutant!(ProvedByTimeAlone);
     let is_needed =

@@ -73,10 +73,11 @@ pub enum VotingEligibilityChange {
 impl Voter {
     /// The only place where the standing changes after the start.
     pub fn change(&mut self, change: VotingEligibilityChange) {
+        use VotingEligibilityChange as Change;
         let because = |cause: QuarantineCause, why| Quarantine { cause: cause.into(), why };
         let forgotten = |why| because(QuarantineCause::Forgotten, why);
         match change {
-            VotingEligibilityChange::Contradicted(why) => {
+            Change::Contradicted(why) => {
                 let same_marks = match self.trust {
                     OwnDiskTrust::Sound | OwnDiskTrust::Quarantined(_) => OwnDiskTrust::Quarantined,
                     OwnDiskTrust::Suspected(_) => OwnDiskTrust::Suspected,
@@ -85,25 +86,19 @@ impl Voter {
                 };
                 self.trust = same_marks(because(QuarantineCause::Contradicted, why));
             }
-            VotingEligibilityChange::Forgot(why) => {
-                self.trust = OwnDiskTrust::Amnesiac(forgotten(why))
-            }
-            VotingEligibilityChange::GivenUp(why) => {
-                self.trust = OwnDiskTrust::Superseded(forgotten(why))
-            }
-            VotingEligibilityChange::Acquitted => self.trust = OwnDiskTrust::Sound,
-            VotingEligibilityChange::Checked => self.amnesia_check = None,
-            VotingEligibilityChange::ClusterFound => self.raft_log = RaftLogCondition::Newcomer,
-            VotingEligibilityChange::Founded => {
+            Change::Forgot(why) => self.trust = OwnDiskTrust::Amnesiac(forgotten(why)),
+            Change::GivenUp(why) => self.trust = OwnDiskTrust::Superseded(forgotten(why)),
+            Change::Acquitted => self.trust = OwnDiskTrust::Sound,
+            Change::Checked => self.amnesia_check = None,
+            Change::ClusterFound => self.raft_log = RaftLogCondition::Newcomer,
+            Change::Founded => {
                 self.raft_log = RaftLogCondition::Kept;
                 self.lost_promise = None;
                 self.amnesia_check = None;
             }
-            VotingEligibilityChange::Rejoined => self.raft_log = RaftLogCondition::Kept,
-            VotingEligibilityChange::BarrierApplied => {
-                self.lost_promise = Some(PromiseRecoveryStage::Written)
-            }
-            VotingEligibilityChange::PromiseReplaced => self.lost_promise = None,
+            Change::Rejoined => self.raft_log = RaftLogCondition::Kept,
+            Change::BarrierApplied => self.lost_promise = Some(PromiseRecoveryStage::Written),
+            Change::PromiseReplaced => self.lost_promise = None,
         }
     }
 

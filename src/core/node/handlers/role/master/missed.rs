@@ -12,7 +12,6 @@ use crate::types::{ConnId, NodeId};
 
 /// A read's number is this value plus the slave's id. The reads of clients have lower numbers, those of proxies higher.
 const FIRST_READ: u64 = 1 << 62;
-/// Bytes of one read.
 const READ_BYTES: u64 = 4 << 20;
 
 /// The last read for each slave.
@@ -52,7 +51,6 @@ impl CatchUpPrefetcher {
     }
 }
 
-/// Whether a read of the disk was made for a slave.
 pub fn is_read_for_slave(read: ConnId) -> bool {
     read.0 >= FIRST_READ
 }

@@ -8,8 +8,7 @@ use crate::node::handlers::role::master::Master;
 use crate::node::state::{Context, local_file};
 use crate::replication::follower::{AppendPayload, NextAppend};
 use crate::replication::wire;
-use crate::shelf;
-use crate::shelf::ShelfError;
+use crate::shelf::{self, ShelfError};
 use crate::types::{NodeId, Tip};
 
 /// Bytes of transactions that are sent to one slave in one step. Its acknowledgements cause the next steps.
@@ -19,13 +18,13 @@ impl Master {
     pub(super) fn stream(&mut self, cx: &mut Context) {
         let slaves: Vec<NodeId> = self.followers.keys().copied().collect();
         for id in slaves {
-            let mut begun = 0;
-            while begun < STEP_BYTES
+            let mut sent_bytes = 0;
+            while sent_bytes < STEP_BYTES
                 && let Some(plan) = self.plan_append(id, cx)
             {
                 match self.send_append(id, plan, cx) {
                     0 => break,
-                    bytes => begun += bytes,
+                    bytes => sent_bytes += bytes,
                 }
             }
         }
@@ -64,8 +63,7 @@ impl Master {
             AppendPayload::Whole { bytes_max, .. } => (prev.offset, bytes_max),
             AppendPayload::Piece { offset, bytes } => (prev.offset + offset, bytes),
         };
-        let range = from..from.saturating_add(bytes);
-        self.missed.is_ready(id, range, cx)
+        self.missed.is_ready(id, from..from.saturating_add(bytes), cx)
     }
 
     /// Sends the planned append to a slave. Returns how many bytes of transactions were sent.
@@ -85,23 +83,7 @@ impl Master {
         if must_wait && !self.must_announce_to(id, cx) {
             return 0;
         }
-        let read = match payload {
-            AppendPayload::Nothing => Ok((Bytes::new(), None)),
-            AppendPayload::Whole { bytes_max, one_at_least } => {
-                let fits = one_at_least || cx.file.shelf().has_short(prev.offset, bytes_max);
-                if fits && prev.offset < cx.file.tip().offset {
-                    let bytes_max = bytes_max.min(sound);
-                    read_back(prev.offset, bytes_max, cx).map(|data| (data, None))
-                } else {
-                    Ok((Bytes::new(), None))
-                }
-            }
-            AppendPayload::Piece { offset, bytes } => cx
-                .file
-                .read_piece(&prev, offset, bytes)
-                .map(|(end, piece)| (Bytes::new(), Some((end, piece)))),
-        };
-        let (data, piece) = match read {
+        let (data, piece) = match read_payload(&prev, payload, sound, cx) {
             Ok(read) => read,
             Err(error) if local_file::doubted(&error, cx) => return 0,
             Err(error) => {
@@ -110,24 +92,19 @@ impl Master {
             }
         };
         let upto = if data.is_empty() { prev } else { last_tip(prev.offset, &data) };
-        let commit = if mutant!(LocalAnnounced) {
-            cx.file.committed().max(cx.acknowledged.upto())
-        } else {
-            cx.file.committed()
-        };
+        let mut commit = cx.file.committed();
+        if mutant!(LocalAnnounced) {
+            commit = commit.max(cx.acknowledged.upto());
+        }
         let commit = cx.file.shelf().tip_at(commit).ok().flatten().unwrap_or_default();
         let Some(follower) = self.followers.get_mut(&id) else { return 0 };
-        let bytes = match &piece {
+        let bytes = piece.as_ref().map_or(data.len(), |(_, piece)| piece.data.len()) as u64;
+        match &piece {
             Some((end, piece)) => {
-                let bytes = piece.data.len() as u64;
-                follower.sent_piece(*end, piece.offset, bytes, commit.seq, cx.now);
-                bytes
+                follower.sent_piece(*end, piece.offset, bytes, commit.seq, cx.now)
             }
-            None => {
-                follower.sent(upto, data.len() as u64, commit.seq, cx.now);
-                data.len() as u64
-            }
-        };
+            None => follower.sent(upto, bytes, commit.seq, cx.now),
+        }
         let append = pb::Append {
             epoch: self.epoch.0,
             boot: cx.setup.boot.0,
@@ -146,13 +123,38 @@ impl Master {
     }
 }
 
+/// A piece of a long transaction, with the end of that transaction.
+type PieceWithEnd = (Tip, pb::Piece);
+
+/// Reads whole transactions, within the `sound` bytes after `prev`, or else a piece of one.
+fn read_payload(
+    prev: &Tip,
+    payload: AppendPayload,
+    sound: u64,
+    cx: &Context,
+) -> Result<(Bytes, Option<PieceWithEnd>), ShelfError> {
+    Ok(match payload {
+        AppendPayload::Whole { bytes_max, one_at_least }
+            if (one_at_least || cx.file.shelf().has_short(prev.offset, bytes_max))
+                && prev.offset < cx.file.tip().offset =>
+        {
+            (read_back(prev.offset, bytes_max.min(sound), cx)?, None)
+        }
+        AppendPayload::Piece { offset, bytes } => {
+            (Bytes::new(), Some(cx.file.read_piece(prev, offset, bytes)?))
+        }
+        AppendPayload::Whole { .. } | AppendPayload::Nothing => (Bytes::new(), None),
+    })
+}
+
 /// How many bytes of the file can be read from `from` on, as far as is known. Damaged blocks cannot be sent before
 /// they are repaired.
 fn sound_bytes(from: u64, cx: &Context) -> u64 {
-    let first = cx.damage.first_in(cx.file.generation(), from, u64::MAX);
-    // What is not on the disk yet is in memory.
-    let first = first.filter(|_| from < cx.file.durable().offset);
-    first.map_or(u64::MAX, |block| block.saturating_sub(from))
+    match cx.damage.first_in(cx.file.generation(), from, u64::MAX) {
+        // What is not on the disk yet is in memory.
+        Some(block) if from < cx.file.durable().offset => block.saturating_sub(from),
+        _ => u64::MAX,
+    }
 }
 
 /// Reads complete transactions from this node's file. Their format is checked again, since a disk can return other

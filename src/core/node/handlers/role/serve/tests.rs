@@ -312,7 +312,7 @@ fn an_unused_turn_expires() {
     hears(&mut core, at(3), 2, stores(4, 4, &[1], base));
     hears(&mut core, at(4), 2, turn(5, 5, None));
     assert_eq!(
-        (core.cx.file.tip().seq, core.role.master().unwrap().turn_due_us()),
+        (core.cx.file.tip().seq, core.role.master().unwrap().turns.due_us()),
         (base, Some(at(32).mono_us))
     );
     let mut tick = |ms| {

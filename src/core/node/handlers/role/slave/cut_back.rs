@@ -5,8 +5,7 @@ use packmaster_proto::replication as pb;
 
 use crate::node::handlers::role::Role;
 use crate::node::handlers::role::full_disks::take_space;
-use crate::node::handlers::role::slave::Slave;
-use crate::node::handlers::role::slave::{append_reply, is_in_file};
+use crate::node::handlers::role::slave::{Slave, append_reply};
 use crate::node::state::{Context, HandlerResult, local_file};
 use crate::replication::{points, wire};
 use crate::types::NodeId;
@@ -22,26 +21,27 @@ impl Slave {
         common: pb::CommonPoint,
         cx: &mut Context,
     ) -> HandlerResult {
-        let same = self.epoch == cx.voter.promised()
+        let is_current = self.epoch == cx.voter.promised()
             && (self.epoch.0, self.master, self.boot.0) == (common.epoch, from, common.boot)
             && common.generation == cx.file.generation().0
             && common.base_hash[..] == cx.file.base_hash().0;
-        if !same || cx.file.cutting() {
+        if !is_current || cx.file.cutting() {
             return Ok(());
         }
         let point = wire::tip("common point", common.point.as_ref())?;
         let mismatch = wire::tip("newer mismatch", common.newer_mismatch.as_ref())?;
         // Both positions are compared with the present file. So a late message about an earlier state of the file cuts
         // nothing.
-        let ours =
-            is_in_file(&point, cx)? && (is_in_file(&mismatch, cx)? || mutant!(LateMismatchTaken));
-        if !ours && !mutant!(LateCutTaken) {
+        let shelf = cx.file.shelf();
+        let has_both =
+            shelf.find(&point)? && (shelf.find(&mismatch)? || mutant!(LateMismatchTaken));
+        if !has_both && !mutant!(LateCutTaken) {
             return Ok(());
         }
         let mismatch = mismatch.seq;
         if mismatch > point.seq.next() {
-            let shown = cx.file.tips_at(&points::fine(point.seq, mismatch));
-            let reply = append_reply(self.boot, false, shown, cx);
+            let points = cx.file.tips_at(&points::fine(point.seq, mismatch));
+            let reply = append_reply(self.boot, &points, cx);
             cx.send(from, Kind::AppendReply(reply));
             return Ok(());
         }
@@ -57,7 +57,6 @@ impl Slave {
 }
 
 impl Role {
-    /// The disk has cut back the file.
     pub fn on_cut_back(&mut self, cx: &mut Context) {
         cx.file.end_cut();
         if let Some(master) = self.master() {
