@@ -53,10 +53,9 @@ impl<W> ReadConfirmRounds<W> {
     /// A read has arrived. It takes part in the next round, not in the present one.
     pub fn ask(&mut self, waiter: W) {
         if mutant!(ReadJoinsRound) && self.pending().is_some() {
-            self.in_round.push(waiter)
-        } else {
-            self.next.push(waiter)
+            return self.in_round.push(waiter);
         }
+        self.next.push(waiter);
     }
 
     /// Begins a round if a read waits and no round is in progress. The caller sends the returned number to every voter.
@@ -70,25 +69,23 @@ impl<W> ReadConfirmRounds<W> {
         Some(self.round)
     }
 
-    /// The present round, to be sent again when answers are missing.
     pub fn pending(&self) -> Option<u64> {
         (!self.in_round.is_empty()).then_some(self.round)
     }
 
     /// A voter has confirmed a round. Returns the reads that can be answered now.
     pub fn confirmed(&mut self, voter: NodeId, round: u64) -> Vec<W> {
-        let asked_since = round == self.round || mutant!(OldRoundConfirms);
-        if asked_since && self.voters.contains(&voter) {
+        let is_this_round = round == self.round || mutant!(OldRoundConfirms);
+        if is_this_round && self.voters.contains(&voter) {
             self.confirmed_by.insert(voter);
         }
         self.done()
     }
 
-    /// Returns the reads that can be answered now.
     pub fn done(&mut self) -> Vec<W> {
-        let enough = self.confirmed_by.intersection(&self.voters).count() >= self.majority();
-        let enough = enough || mutant!(ConfirmSkipped);
-        if enough { std::mem::take(&mut self.in_round) } else { Vec::new() }
+        let votes = self.confirmed_by.intersection(&self.voters).count();
+        let is_confirmed = votes >= self.majority() || mutant!(ConfirmSkipped);
+        if is_confirmed { std::mem::take(&mut self.in_round) } else { Vec::new() }
     }
 }
 

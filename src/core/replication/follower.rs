@@ -25,7 +25,6 @@ use crate::types::{Now, Seq, Tip};
 /// contains more than this connection carries in one piece. A repeated probe contains none, since the answer may only
 /// be late because something long is still being sent.
 const PROBE_BYTES: u64 = 64 << 10;
-/// Limit for short transactions in one append, in bytes.
 const BATCH_BYTES: u64 = 1 << 20;
 const PROBE_RETRY_DOUBLINGS_MAX: u32 = 4;
 
@@ -34,17 +33,15 @@ const PROBE_RETRY_DOUBLINGS_MAX: u32 = 4;
 enum ReplicationMode {
     Probing {
         /// When the last probe was sent, and how many were sent before it.
-        asked: Option<(Now, u32)>,
+        last_probe: Option<(Now, u32)>,
         /// Number of the first probe. Replies to earlier appends do not show where to begin.
         first: u64,
     },
     Streaming,
 }
 
-/// The next append to a slave.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NextAppend {
-    /// The append begins after this transaction.
     pub prev: Tip,
     pub number: u64,
     pub payload: AppendPayload,
@@ -66,17 +63,13 @@ pub enum AppendPayload {
 /// A slave's reply to an append that it took. All positions in it are in the master's file as well.
 #[derive(Clone, Copy, Debug)]
 pub struct AppendAck {
-    /// The slave has everything up to here durably.
     pub durable: Tip,
-    /// The slave has written everything up to here.
     pub written: Tip,
-    /// The number of the newest append that the slave had processed.
     pub number: u64,
     /// The number of bytes that the slave has of the transaction after `written`.
     pub incoming: u64,
 }
 
-/// An append that was sent to the slave and is not acknowledged yet.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct InFlightAppend {
     number: u64,
@@ -108,12 +101,10 @@ pub struct FollowerProgress {
     /// The number of the append with the last piece, and its transaction. When that number is answered, the slave must
     /// have written the transaction.
     finished: Option<(u64, Seq)>,
-    /// The slave has everything up to here durably.
     acked: Tip,
     in_flight: VecDeque<InFlightAppend>,
     in_flight_bytes: u64,
     window: SendWindow,
-    /// Number of the newest append.
     number: u64,
     commit_sent: Seq,
     /// When a greater committed position that nobody waits for is announced, in microseconds of the monotonic clock.
@@ -126,7 +117,7 @@ impl FollowerProgress {
     /// A slave that probably has everything up to `guess`.
     pub fn new(guess: Tip, pacing: TransferSettings, now: Now) -> FollowerProgress {
         FollowerProgress {
-            state: ReplicationMode::Probing { asked: None, first: 1 },
+            state: ReplicationMode::Probing { last_probe: None, first: 1 },
             sent: guess,
             partial: None,
             finished: None,
@@ -142,7 +133,6 @@ impl FollowerProgress {
         }
     }
 
-    /// The slave has everything up to here durably.
     pub fn acked(&self) -> Tip {
         self.acked
     }
@@ -157,7 +147,6 @@ impl FollowerProgress {
         self.partial.is_some() || self.finished.is_some()
     }
 
-    /// Number of bytes that have reached the slave or its disk.
     pub fn moved_bytes(&self) -> u64 {
         self.moved.bytes()
     }
@@ -172,7 +161,7 @@ impl FollowerProgress {
         end_of: impl FnOnce(Seq) -> Option<u64>,
         now: Now,
     ) -> Option<NextAppend> {
-        if self.state == ReplicationMode::Streaming
+        if self.is_streaming()
             && !self.in_flight.is_empty()
             && now.since_ms(self.progress) >= self.patience_ms()
         {
@@ -181,17 +170,17 @@ impl FollowerProgress {
         let prev = self.sent;
         let number = self.number + 1;
         match self.state {
-            ReplicationMode::Probing { asked: Some((at, tries)), .. }
+            ReplicationMode::Probing { last_probe: Some((at, tries)), .. }
                 if now.since_ms(at) < PROBE_RETRY_MS << tries =>
             {
                 None
             }
-            ReplicationMode::Probing { asked, .. } => {
+            ReplicationMode::Probing { last_probe, .. } => {
                 let next = (prev.seq < tip.seq).then(|| end_of(prev.seq.next())).flatten();
                 let bytes_max = PROBE_BYTES.min(self.window.whole_max());
                 let payload = match next.map(|end| end.saturating_sub(prev.offset)) {
                     None => AppendPayload::Nothing,
-                    Some(len) if asked.is_none() && len <= bytes_max => {
+                    Some(len) if last_probe.is_none() && len <= bytes_max => {
                         AppendPayload::Whole { bytes_max, one_at_least: false }
                     }
                     // Only names the next transaction, so that a slave with another history notices the difference.
@@ -222,7 +211,6 @@ impl FollowerProgress {
         self.commit_sent < awaited || now.mono_us >= due_us
     }
 
-    /// Whether the slave has not been told yet that `committed` is committed.
     pub fn has_update(&self, committed: Seq) -> bool {
         committed > self.commit_sent
     }
@@ -242,13 +230,11 @@ impl FollowerProgress {
 
     /// The caller has sent an append without a piece that ends at `upto`.
     pub fn sent(&mut self, upto: Tip, bytes: u64, committed: Seq, now: Now) {
-        self.number += 1;
-        self.commit_sent = self.commit_sent.max(committed);
-        self.announce_us = None;
+        self.count_append(committed);
         match &mut self.state {
-            ReplicationMode::Probing { asked, .. } => {
-                let tries = asked.map_or(0, |(_, tries)| tries + 1);
-                *asked = Some((now, tries.min(PROBE_RETRY_DOUBLINGS_MAX)));
+            ReplicationMode::Probing { last_probe, .. } => {
+                let tries = last_probe.map_or(0, |(_, tries)| tries + 1);
+                *last_probe = Some((now, tries.min(PROBE_RETRY_DOUBLINGS_MAX)));
             }
             ReplicationMode::Streaming if bytes > 0 => {
                 self.is_on_its_way(upto.seq, bytes, false, now);
@@ -263,9 +249,7 @@ impl FollowerProgress {
         if !self.is_streaming() {
             return self.sent(self.sent, 0, committed, now);
         }
-        self.number += 1;
-        self.commit_sent = self.commit_sent.max(committed);
-        self.announce_us = None;
+        self.count_append(committed);
         let upto = offset + bytes;
         let is_last = self.sent.offset + upto == end.offset;
         self.is_on_its_way(end.seq, bytes.max(1), !is_last, now);
@@ -279,6 +263,12 @@ impl FollowerProgress {
         }
     }
 
+    fn count_append(&mut self, committed: Seq) {
+        self.number += 1;
+        self.commit_sent = self.commit_sent.max(committed);
+        self.announce_us = None;
+    }
+
     fn is_on_its_way(&mut self, seq: Seq, bytes: u64, is_piece: bool, now: Now) {
         if self.in_flight.is_empty() {
             self.progress = now;
@@ -289,44 +279,42 @@ impl FollowerProgress {
         self.in_flight_bytes += bytes;
     }
 
-    /// The slave has taken an append.
-    pub fn matched(&mut self, said: AppendAck, now: Now) {
-        self.moved.is_at(said.durable.offset + said.written.offset + said.incoming);
+    pub fn matched(&mut self, ack: AppendAck, now: Now) {
+        self.moved.is_at(ack.durable.offset + ack.written.offset + ack.incoming);
         // Ignores a number that was never used.
-        let number = if said.number > self.number { 0 } else { said.number };
-        if said.durable.seq > self.acked.seq {
-            self.acked = said.durable;
+        let number = if ack.number > self.number { 0 } else { ack.number };
+        if ack.durable.seq > self.acked.seq {
+            self.acked = ack.durable;
             self.progress = now;
         }
         match self.state {
             // What was sent before the probe is still on its way, and the answer to the probe comes after it.
             ReplicationMode::Probing { first, .. } if number < first => return,
-            ReplicationMode::Probing { .. } => self.begin_streaming(&said, now),
+            ReplicationMode::Probing { .. } => self.begin_streaming(&ack, now),
             ReplicationMode::Streaming => {}
         }
-        if said.durable.seq > self.sent.seq {
-            self.sent = said.durable;
+        if ack.durable.seq > self.sent.seq {
+            self.sent = ack.durable;
             self.partial = None;
         }
-        self.take_off(said.durable.seq, number, now);
-        self.check_sent_pieces(&said, number);
+        self.take_off(ack.durable.seq, number, now);
+        self.check_sent_pieces(&ack, number);
     }
 
-    fn begin_streaming(&mut self, said: &AppendAck, now: Now) {
+    fn begin_streaming(&mut self, ack: &AppendAck, now: Now) {
         self.state = ReplicationMode::Streaming;
-        self.sent = said.written;
+        self.sent = ack.written;
         self.commit_sent = Seq(0);
-        if said.written.seq > said.durable.seq {
+        if ack.written.seq > ack.durable.seq {
             // The slave has written this, so it is not sent again, but it is not acknowledged yet.
-            let bytes = said.written.offset - said.durable.offset;
-            self.is_on_its_way(said.written.seq, bytes, false, now);
+            let bytes = ack.written.offset - ack.durable.offset;
+            self.is_on_its_way(ack.written.seq, bytes, false, now);
         }
         let since = self.number + 1;
         self.partial =
-            (said.incoming > 0).then_some(PiecewiseSendProgress { upto: said.incoming, since });
+            (ack.incoming > 0).then_some(PiecewiseSendProgress { upto: ack.incoming, since });
     }
 
-    /// Removes from `in_flight` what is durable on the slave or was answered.
     fn take_off(&mut self, durable: Seq, number: u64, now: Now) {
         while let Some(first) = self.in_flight.front()
             && (first.seq <= durable || (first.is_piece && first.number <= number))
@@ -340,32 +328,32 @@ impl FollowerProgress {
     }
 
     /// Checks the slave's progress on a transaction that is sent in pieces, and arranges to resend what was lost.
-    fn check_sent_pieces(&mut self, said: &AppendAck, number: u64) {
+    fn check_sent_pieces(&mut self, ack: &AppendAck, number: u64) {
         if let Some((last, seq)) = self.finished
             && number >= last
         {
             self.finished = None;
-            if said.written.seq < seq {
+            if ack.written.seq < seq {
                 // The slave could not verify the transaction, or a piece was lost.
-                self.probe_again();
-                return;
+                return self.probe_again();
             }
         }
-        let Some(partial) = self.partial.filter(|_| said.written.seq == self.sent.seq) else {
+        let Some(partial) = self.partial else { return };
+        if ack.written.seq != self.sent.seq {
             return;
-        };
+        }
         let on_its_way =
             self.in_flight.iter().filter(|append| append.is_piece && append.number > number);
         let on_its_way: u64 = on_its_way.map(|append| append.bytes).sum();
         let should_have = partial.upto.saturating_sub(on_its_way);
-        if said.incoming > partial.upto {
-            self.partial = Some(PiecewiseSendProgress { upto: said.incoming, ..partial });
-        } else if said.incoming < should_have && number >= partial.since {
+        if ack.incoming > partial.upto {
+            self.partial = Some(PiecewiseSendProgress { upto: ack.incoming, ..partial });
+        } else if ack.incoming < should_have && number >= partial.since {
             // Pieces after a gap are useless to the slave.
             self.in_flight.retain(|append| !append.is_piece);
             self.in_flight_bytes = self.in_flight.iter().map(|append| append.bytes).sum();
             let since = self.number + 1;
-            self.partial = Some(PiecewiseSendProgress { upto: said.incoming, since });
+            self.partial = Some(PiecewiseSendProgress { upto: ack.incoming, since });
         }
     }
 
@@ -374,18 +362,20 @@ impl FollowerProgress {
     /// present probing.
     pub fn mismatched(&mut self, common: Tip, number: u64) -> bool {
         match self.state {
-            ReplicationMode::Probing { asked: None, .. } if self.sent == common => return false,
+            ReplicationMode::Probing { last_probe: None, .. } if self.sent == common => {
+                return false;
+            }
             // A late refusal of something that was sent before the stream broke.
             ReplicationMode::Probing { first, .. } if number > 0 && number < first => return false,
             _ => {}
         }
-        let asked = match self.state {
+        let last_probe = match self.state {
             // One probe is enough for all refusals.
-            ReplicationMode::Probing { asked, .. } if self.sent == common => asked,
+            ReplicationMode::Probing { last_probe, .. } if self.sent == common => last_probe,
             _ => None,
         };
         self.moved.begins_again();
-        self.probe_from(common, asked);
+        self.probe_from(common, last_probe);
         true
     }
 
@@ -398,7 +388,7 @@ impl FollowerProgress {
     /// network would get ever more messages.
     pub fn on_connection(&mut self, now: Now) {
         match self.state {
-            ReplicationMode::Probing { asked: Some((at, _)), .. }
+            ReplicationMode::Probing { last_probe: Some((at, _)), .. }
                 if now.since_ms(at) < PROBE_PAUSE_MS => {}
             _ => self.probe_again(),
         }
@@ -410,12 +400,12 @@ impl FollowerProgress {
         self.probe_from(from, None);
     }
 
-    fn probe_from(&mut self, from: Tip, asked: Option<(Now, u32)>) {
-        let first = match (self.state, asked) {
+    fn probe_from(&mut self, from: Tip, last_probe: Option<(Now, u32)>) {
+        let first = match (self.state, last_probe) {
             (ReplicationMode::Probing { first, .. }, Some(_)) => first,
             _ => self.number + 1,
         };
-        self.state = ReplicationMode::Probing { asked, first };
+        self.state = ReplicationMode::Probing { last_probe, first };
         self.sent = from;
         self.partial = None;
         self.finished = None;
@@ -433,9 +423,9 @@ impl FollowerProgress {
     /// in flight and nothing to announce.
     pub fn deadline_us(&self) -> Option<u64> {
         match self.state {
-            ReplicationMode::Probing { asked, .. } => {
-                Some(asked.map_or(0, |(at, tries)| at.mono_us + (PROBE_RETRY_MS << tries) * 1000))
-            }
+            ReplicationMode::Probing { last_probe, .. } => Some(
+                last_probe.map_or(0, |(at, tries)| at.mono_us + (PROBE_RETRY_MS << tries) * 1000),
+            ),
             ReplicationMode::Streaming => {
                 let stalls_us = self.progress.mono_us + self.patience_ms() * 1000;
                 let stalls_us = (!self.in_flight.is_empty()).then_some(stalls_us);

@@ -7,7 +7,6 @@
 
 use crate::types::{Seq, Tip};
 
-/// Limit for the points in one message.
 pub const POINTS_MAX: usize = 32;
 /// The ends of this many of the newest transactions are all sent. Older ones are only sampled.
 const DENSE: u64 = 8;
@@ -40,7 +39,6 @@ pub fn fine(matched: Seq, mismatch: Seq) -> Vec<Seq> {
     seqs
 }
 
-/// The result of a comparison.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NewestMatchingPoint {
     pub point: Tip,

@@ -113,8 +113,7 @@ impl QuorumAckTracker {
 
     /// The newest committed transaction, once this epoch has committed anything.
     pub fn committed(&self) -> Option<Seq> {
-        let one_less = usize::from(mutant!(CommitBelowMajority));
-        let needed = majority(self.acked.len()) - one_less;
+        let needed = majority(self.acked.len()) - usize::from(mutant!(CommitBelowMajority));
         self.have(needed).filter(|seq| self.is_own(*seq))
     }
 
@@ -130,12 +129,10 @@ impl QuorumAckTracker {
         }
     }
 
-    /// The voters that do not have this transaction.
     pub fn lacking(&self, seq: Seq) -> impl Iterator<Item = NodeId> {
         self.acked.iter().filter(move |(_, acked)| **acked < Some(seq)).map(|(voter, _)| *voter)
     }
 
-    /// The newest transaction that this many voters have.
     fn have(&self, voters: usize) -> Option<Seq> {
         let mut acked: Vec<Option<Seq>> = self.acked.values().copied().collect();
         acked.sort_unstable();

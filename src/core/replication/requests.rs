@@ -19,9 +19,7 @@ use crate::types::{BootId, Epoch, Generation, Oid, Seq};
 /// A request from the sessions of one node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RequestEnvelope {
-    /// The epoch of the master that is asked.
     pub epoch: Epoch,
-    /// The process that asks.
     pub boot: BootId,
     /// 0 for a node. For a proxy, the number of nodes that it has followed so far.
     pub incarnation: u64,
@@ -34,7 +32,6 @@ pub struct RequestEnvelope {
 pub struct ReplyEnvelope {
     /// The epoch of the master that answers.
     pub epoch: Epoch,
-    /// The process that asked.
     pub boot: BootId,
     pub id: u64,
     pub answer: MasterAnswer,
@@ -145,7 +142,7 @@ pub fn request(request: pb::ClientRequest) -> Result<RequestEnvelope, WireError>
         PbAsk::Told(pb::Told { still_cached: Some(cached), .. }) => {
             RequestToMaster::StillCached(still_cached(&cached)?)
         }
-        PbAsk::Told(told) => RequestToMaster::PackSeen(Generation(told.generation)),
+        PbAsk::Told(seen) => RequestToMaster::PackSeen(Generation(seen.generation)),
     };
     Ok(RequestEnvelope {
         epoch: Epoch(request.epoch),
@@ -200,11 +197,11 @@ pub(crate) fn put_reply(reply: ReplyEnvelope) -> pb::ClientReply {
         MasterAnswer::Synced(seq) => PbAnswer::SyncedSeq(seq.0),
         MasterAnswer::Committed(seq) => PbAnswer::CommittedSeq(seq.0),
         MasterAnswer::Conflict { why, dead, changed_by } => {
-            let dead = numbers(dead);
+            let changed_by = changed_by.0;
             PbAnswer::Conflict(pb::Conflict {
                 why,
-                dead,
-                changed_by: changed_by.0,
+                dead: numbers(dead),
+                changed_by,
                 no_space: false,
             })
         }
@@ -226,13 +223,9 @@ pub(crate) fn put_reply(reply: ReplyEnvelope) -> pb::ClientReply {
 }
 
 fn get_grant(seq: Seq, tail: Option<pb::Tail>) -> Result<TurnGrant, WireError> {
-    let tail = match tail {
-        Some(tail) => {
-            Some(UncommittedTail { epoch: Epoch(tail.epoch), seq, oids: oid_set(&tail.oids)? })
-        }
-        None => None,
-    };
-    Ok(TurnGrant { seq, tail })
+    let Some(tail) = tail else { return Ok(TurnGrant { seq, tail: None }) };
+    let tail = UncommittedTail { epoch: Epoch(tail.epoch), seq, oids: oid_set(&tail.oids)? };
+    Ok(TurnGrant { seq, tail: Some(tail) })
 }
 
 pub fn reply(reply: pb::ClientReply) -> Result<ReplyEnvelope, WireError> {

@@ -37,13 +37,12 @@ pub struct BaseFetchSources {
 }
 
 /// What is known about one member as a source of the base: whether it has the base, and how well it answers.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 struct FetchSourceHealth {
     /// Whether the source has the base; None if it has not answered.
     has: Option<bool>,
     probed: RetryTimer,
     probes: u32,
-    /// When the source last answered a request.
     heard: Option<Now>,
     patience_ms: u64,
     refused_until_us: u64,
@@ -53,16 +52,7 @@ struct FetchSourceHealth {
 
 impl FetchSourceHealth {
     fn new() -> FetchSourceHealth {
-        FetchSourceHealth {
-            has: None,
-            probed: RetryTimer::default(),
-            probes: 0,
-            heard: None,
-            patience_ms: SOURCE_PATIENCE_MS,
-            refused_until_us: 0,
-            refusals: 0,
-            absent: 0,
-        }
+        FetchSourceHealth { patience_ms: SOURCE_PATIENCE_MS, ..Default::default() }
     }
 }
 
@@ -82,24 +72,22 @@ impl BaseFetchSources {
     /// Begins a new attempt: all members are asked again. Refusals stay in force.
     pub fn begin_again(&mut self) {
         for source in self.peers.values_mut() {
-            let refused_until_us = source.refused_until_us;
-            let refusals = source.refusals;
+            let FetchSourceHealth { refused_until_us, refusals, .. } = *source;
             *source = FetchSourceHealth { refused_until_us, refusals, ..FetchSourceHealth::new() };
         }
     }
 
-    /// The members to ask now whether they have the base.
     pub fn probe(&mut self, now: Now) -> Vec<NodeId> {
         let due = |source: &FetchSourceHealth| {
             source.has != Some(true) && source.probed.is_due(SOURCE_PROBE_AGAIN_MS, now)
         };
-        let mut asked = Vec::new();
+        let mut probed = Vec::new();
         for (id, source) in self.peers.iter_mut().filter(|(_, source)| due(source)) {
             source.probed = RetryTimer::since(now);
             source.probes += 1;
-            asked.push(*id);
+            probed.push(*id);
         }
-        asked
+        probed
     }
 
     pub(crate) fn on_probe_reply(&mut self, from: NodeId, has: bool, now: Now) {
@@ -142,7 +130,6 @@ impl BaseFetchSources {
         self.peers.values().all(|source| source.has == Some(false))
     }
 
-    /// The peer does not have the base, although it had said so.
     pub fn lacks(&mut self, peer: NodeId) {
         if let Some(source) = self.peers.get_mut(&peer) {
             source.has = Some(false);
@@ -165,15 +152,14 @@ impl BaseFetchSources {
         }
     }
 
-    /// Whether the peer has been silent for too long since it was asked at `asked`.
-    pub fn is_silent(&self, peer: NodeId, asked: Now, now: Now) -> bool {
+    /// Whether the peer has been silent for too long since it was asked at `requested_at`.
+    pub fn is_silent(&self, peer: NodeId, requested_at: Now, now: Now) -> bool {
         self.peers.get(&peer).is_none_or(|source| {
-            let since = source.heard.map_or(asked, |heard| heard.max(asked));
+            let since = source.heard.map_or(requested_at, |heard| heard.max(requested_at));
             now.since_ms(since) >= source.patience_ms
         })
     }
 
-    /// Doubles the timeout for a peer that was silent for too long.
     pub fn was_silent(&mut self, peer: NodeId) {
         if let Some(source) = self.peers.get_mut(&peer) {
             source.patience_ms = (2 * source.patience_ms).min(SOURCE_PATIENCE_MS_MAX);
@@ -181,7 +167,6 @@ impl BaseFetchSources {
     }
 }
 
-/// How far the fetch of one block has come.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 enum BlockFetchState {
     Missing,
@@ -194,12 +179,10 @@ enum BlockFetchState {
     Have,
 }
 
-/// A request to send.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BlockFetchRequest {
     pub of: NodeId,
     pub block: u64,
-    /// Another source could not provide this block.
     pub elsewhere: bool,
 }
 
@@ -207,11 +190,8 @@ pub struct BlockFetchRequest {
 #[derive(Serialize, Deserialize)]
 pub struct BlockFetchScheduler {
     blocks: Vec<BlockFetchState>,
-    /// Every block before this one was requested at least once.
     cursor: usize,
-    /// Earlier blocks that must be requested again.
     again: BTreeSet<usize>,
-    /// The sources that could not provide a block.
     failed: BTreeMap<usize, BTreeSet<NodeId>>,
     under_way: BTreeSet<usize>,
     have: usize,
@@ -259,11 +239,8 @@ impl BlockFetchScheduler {
             let from = self.next_at_us.max(now.mono_us.saturating_sub(100_000));
             self.next_at_us = from + len(block as u64) * 1_000_000 / max.max(1);
         }
-        Some(BlockFetchRequest {
-            of,
-            block: block as u64,
-            elsewhere: self.failed.contains_key(&block),
-        })
+        let elsewhere = self.failed.contains_key(&block);
+        Some(BlockFetchRequest { of, block: block as u64, elsewhere })
     }
 
     /// The time at which the rate limit allows `next` to request another block. None if there is no rate limit, no
@@ -271,7 +248,7 @@ impl BlockFetchScheduler {
     pub fn due_us(&self) -> Option<u64> {
         let waits = self.under_way.len() < UNDER_WAY_MAX
             && self.have + self.under_way.len() < self.blocks.len();
-        Some(self.next_at_us).filter(|_| waits && self.bytes_per_s_max.is_some())
+        (waits && self.bytes_per_s_max.is_some()).then_some(self.next_at_us)
     }
 
     fn first_missing(&mut self) -> Option<usize> {
@@ -294,7 +271,7 @@ impl BlockFetchScheduler {
             self.failed.remove(&block);
         }
         let failed = self.failed.get(&block);
-        let able = |id: &NodeId| failed.is_none_or(|them| !them.contains(id));
+        let able = |id: &NodeId| failed.is_none_or(|peers| !peers.contains(id));
         let able: Vec<NodeId> = usable.into_iter().filter(able).collect();
         let free = able.iter().filter(|id| able.len() == 1 || Some(**id) != sources.master);
         let (busy, of) = free.map(|id| (self.asked_of(*id), *id)).min()?;
@@ -319,7 +296,6 @@ impl BlockFetchScheduler {
         matches!(block, Some(BlockFetchState::Missing | BlockFetchState::Asked { .. }))
     }
 
-    /// The block was verified and is being written.
     pub fn proved(&mut self, sources: &mut BaseFetchSources, from: NodeId, block: u64) {
         if let Some(source) = sources.peers.get_mut(&from) {
             source.absent = 0;
@@ -330,7 +306,6 @@ impl BlockFetchScheduler {
         self.blocks[block] = BlockFetchState::Writing;
     }
 
-    /// The block is on the disk.
     pub fn written(&mut self, block: u64) {
         let block = block as usize;
         if self.under_way.remove(&block) {
@@ -346,7 +321,6 @@ impl BlockFetchScheduler {
         self.give_back_all_of(from, true);
     }
 
-    /// The source does not have this block.
     pub fn absent(&mut self, sources: &mut BaseFetchSources, from: NodeId, block: u64) {
         self.failed_to_give(from, block);
         let Some(source) = sources.peers.get_mut(&from) else { return };
@@ -374,9 +348,9 @@ impl BlockFetchScheduler {
 
     /// Frees the requests to this peer for other sources. `failed` says that it could not provide the blocks.
     pub fn give_back_all_of(&mut self, peer: NodeId, failed: bool) {
-        let is_its = |block: &usize| matches!(self.blocks[*block], BlockFetchState::Asked { of, .. } if of == peer);
-        let its: Vec<usize> = self.under_way.iter().copied().filter(is_its).collect();
-        for block in its {
+        let is_requested = |block: &usize| matches!(self.blocks[*block], BlockFetchState::Asked { of, .. } if of == peer);
+        let requested: Vec<usize> = self.under_way.iter().copied().filter(is_requested).collect();
+        for block in requested {
             self.give_back(block);
             if failed {
                 self.failed.entry(block).or_default().insert(peer);
@@ -393,13 +367,13 @@ impl BlockFetchScheduler {
             _ => None,
         };
         let expired: Vec<(usize, NodeId)> = self.under_way.iter().filter_map(silent).collect();
-        let mut who = BTreeSet::new();
+        let mut silent_peers = BTreeSet::new();
         for (block, of) in expired {
             self.failed_to_give(of, block as u64);
-            who.insert(of);
+            silent_peers.insert(of);
         }
-        who.iter().for_each(|peer| sources.was_silent(*peer));
-        who.into_iter().collect()
+        silent_peers.iter().for_each(|peer| sources.was_silent(*peer));
+        silent_peers.into_iter().collect()
     }
 }
 

@@ -49,12 +49,10 @@ impl Default for TransferSettings {
     }
 }
 
-/// Identifies one transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct TransactionKey {
     pub generation: Generation,
     pub base_hash: Chain,
-    /// The end of the transaction before it.
     pub prev: Tip,
     pub end: Tip,
 }
@@ -72,7 +70,6 @@ impl TransactionKey {
     }
 }
 
-/// Why a piece was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PieceError {
     #[error("there is no transaction from {prev} to {end}")]
@@ -111,13 +108,11 @@ impl TransactionAssembler {
         key.follows(generation, base_hash, tip).then_some((key.end, bytes.len() as u64))
     }
 
-    /// How many bytes of this transaction are here.
     pub fn has(&self, key: &TransactionKey) -> u64 {
         let held = self.held.as_ref().filter(|held| held.key == *key);
         held.map_or(0, |held| held.bytes.len() as u64)
     }
 
-    /// Whether no other transaction is here.
     pub fn is_free_for(&self, key: &TransactionKey) -> bool {
         self.held.as_ref().is_none_or(|held| held.key == *key)
     }
@@ -130,13 +125,9 @@ impl TransactionAssembler {
         offset: u64,
         data: &[u8],
     ) -> Result<(), PieceError> {
-        let Some(len) = key.bytes() else {
-            return Err(PieceError::NoTransaction { prev: key.prev, end: key.end });
-        };
+        let len = key.bytes().ok_or(PieceError::NoTransaction { prev: key.prev, end: key.end })?;
         let end = offset.checked_add(data.len() as u64).filter(|end| *end <= len);
-        let Some(end) = end else {
-            return Err(PieceError::TooLong { bytes: data.len(), offset, len });
-        };
+        let end = end.ok_or(PieceError::TooLong { bytes: data.len(), offset, len })?;
         if self.has(key) == 0 {
             if offset > 0 || data.is_empty() {
                 return Ok(());
@@ -164,7 +155,6 @@ impl TransactionAssembler {
         Some((bytes.into(), chain.finish()))
     }
 
-    /// Removes and returns the data of this transaction.
     pub fn take_out(&mut self, key: &TransactionKey) -> Vec<u8> {
         self.held.take_if(|held| held.key == *key).map_or(Vec::new(), |held| held.bytes)
     }
@@ -191,7 +181,6 @@ pub(crate) struct TransferredBytesCounter {
 }
 
 impl TransferredBytesCounter {
-    /// The transfer has reached this position, in bytes.
     pub fn is_at(&mut self, place: u64) {
         let best = self.best.unwrap_or(place);
         self.bytes += place.saturating_sub(best);

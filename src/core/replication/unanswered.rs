@@ -11,13 +11,11 @@ use crate::delays::ASK_AGAIN_MS;
 use crate::durus::{BLOCK_SESSION, MasterAnswer, RequestToMaster, SessionAction, Sessions};
 use crate::types::{Epoch, Now};
 
-/// A request that the master has not answered yet.
 #[derive(Serialize, Deserialize)]
 struct UnansweredRequest {
     ask: RequestToMaster,
     /// The epoch in which the request was last sent, and when.
     sent: Option<(Epoch, Now)>,
-    /// How often it was sent in full.
     copies: u32,
     /// The master was asked whether the last copy has arrived.
     is_questioned: bool,
@@ -60,7 +58,6 @@ pub struct PendingMasterRequests {
     /// The epoch whose master knows the sessions.
     registered: Option<Epoch>,
     register_sent: Option<(Epoch, Now)>,
-    /// Some requests may be sent now.
     fresh: bool,
     /// The last request for a pack. One at a time is enough for all clients.
     pack: Option<u64>,
@@ -80,8 +77,8 @@ impl PendingMasterRequests {
     }
 
     /// See [`SessionAction::Release`].
-    pub fn release(&mut self, id: u64, session: u64, asked: u64) {
-        self.open.remove(&asked);
+    pub fn release(&mut self, id: u64, session: u64, turn_request: u64) {
+        self.open.remove(&turn_request);
         self.add(id, RequestToMaster::Release { session });
     }
 
@@ -143,12 +140,10 @@ impl PendingMasterRequests {
         self.open.values_mut().for_each(|open| open.sent = None);
     }
 
-    /// Makes `has_due` true.
     pub fn wake(&mut self) {
         self.fresh = true;
     }
 
-    /// Whether `take_due` may return something.
     pub fn has_due(&self, now: Now) -> bool {
         self.fresh || self.deadline_us().is_some_and(|due| due <= now.mono_us)
     }
@@ -166,13 +161,13 @@ impl PendingMasterRequests {
         self.fresh = false;
         let mut due = Vec::new();
         self.open.retain(|id, open| {
-            let may = match open.sent {
+            let is_due = match open.sent {
                 None => true,
                 Some((to, at)) if to == epoch => now.since_ms(at) >= ASK_AGAIN_MS,
                 Some(_) => earlier_commits || !matches!(open.ask, RequestToMaster::Commit(_)),
             };
-            if !may || !is_wanted(*id, &open.ask, sessions) {
-                return !may;
+            if !is_due || !is_wanted(*id, &open.ask, sessions) {
+                return !is_due;
             }
             due.push((*id, open.send(epoch, again_bytes_max, now)));
             true
@@ -196,24 +191,24 @@ impl PendingMasterRequests {
         sessions: &mut Sessions,
         out: &mut Vec<SessionAction>,
     ) -> Option<MasterAnswer> {
-        let asked = self.open.get_mut(&id)?;
+        let request = self.open.get_mut(&id)?;
         match answer {
             MasterAnswer::RegisterFirst => {
                 // The master has not looked at the request. If it took an earlier copy, it recognises the commit by its
                 // id.
-                asked.sent = None;
+                request.sent = None;
                 if self.is_registered(epoch) {
                     self.register_again();
                 }
             }
             MasterAnswer::SendRecords { copy } => {
-                if asked.is_last(copy) {
-                    asked.sent = None;
+                if request.is_last(copy) {
+                    request.sent = None;
                     self.fresh = true;
                 }
             }
             MasterAnswer::SendTouched => {
-                if matches!(&asked.ask, RequestToMaster::Commit(commit) if commit.touched.is_none())
+                if matches!(&request.ask, RequestToMaster::Commit(commit) if commit.touched.is_none())
                 {
                     self.open.remove(&id);
                     sessions.send_touched(id, out);

@@ -29,7 +29,6 @@ pub struct SendWindow {
     since: Now,
     shrunk: Now,
     last_ms: u64,
-    /// When something was last acknowledged.
     last: Now,
 }
 
@@ -47,7 +46,6 @@ impl SendWindow {
         }
     }
 
-    /// How much may be on its way at present.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -61,7 +59,6 @@ impl SendWindow {
         (self.bytes / 4).clamp(self.pacing.piece_min, self.pacing.piece_max)
     }
 
-    /// The greatest length of a transaction that is sent whole. Longer ones are sent in pieces.
     pub fn whole_max(&self) -> u64 {
         self.bytes.min(self.pacing.piece_max)
     }

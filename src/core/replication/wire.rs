@@ -41,12 +41,8 @@ pub(crate) fn chain(what: &'static str, bytes: &[u8]) -> Result<Chain, WireError
 }
 
 pub(crate) fn commit_id(bytes: &[u8]) -> Result<CommitId, WireError> {
-    let id = bytes.try_into().map_err(|_| WireError::Length {
-        what: "commit id",
-        len: bytes.len(),
-        wanted: 16,
-    })?;
-    Ok(CommitId(id))
+    let wrong_length = WireError::Length { what: "commit id", len: bytes.len(), wanted: 16 };
+    bytes.try_into().map(CommitId).map_err(|_| wrong_length)
 }
 
 pub(crate) fn tip(what: &'static str, tip: Option<&pb::Tip>) -> Result<Tip, WireError> {
@@ -80,7 +76,6 @@ pub(crate) fn position(
     })
 }
 
-/// A session and the oids that it holds.
 pub(crate) fn pool(pool: pb::SessionPool) -> (u64, Vec<Oid>) {
     (pool.session, pool.oids.into_iter().map(Oid).collect())
 }
