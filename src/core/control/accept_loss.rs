@@ -11,7 +11,7 @@
 use packmaster_proto::control as pb;
 
 use super::DecisionKind;
-use super::apply::{CommandResult, HistoryDetails, refuse_if};
+use super::apply::{CommandResult, refuse_if};
 use super::member_set::because;
 use super::refusal::Remedy;
 use super::rescue::disk_of;
@@ -60,13 +60,7 @@ impl State {
         self.settled_voters = vec![node];
         self.forget_proxies();
         self.members_changed = self.applied;
-        let about = HistoryDetails {
-            kind: DecisionKind::LossAccepted,
-            why: &why,
-            node: Some(node),
-            ..HistoryDetails::default()
-        };
-        self.record(at, HistoryDetails { asked_by: &accepted.asked_by, ..about });
+        self.record(at, DecisionKind::LossAccepted, Some(node), &accepted.asked_by, &why);
         Ok(())
     }
 }

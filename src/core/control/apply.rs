@@ -15,6 +15,7 @@ use super::state::{
     Mastership, Reason, Role, State,
 };
 use super::{legacy, settings};
+use crate::replication::quorum::Durability;
 use crate::types::{Epoch, NodeId, Oid, PackId, Seq};
 
 /// Texts in commands are cut to this number of bytes.
@@ -47,21 +48,15 @@ pub(super) type CommandResult = Result<(), CommandRefusal>;
 
 /// A command that the node `by` proposes, decided on a state of epoch `on_epoch`.
 pub fn command(on_epoch: Epoch, at_wall_us: u64, by: NodeId, kind: Kind) -> pb::Command {
-    let on_epoch = on_epoch.0;
-    let by = by.0;
-    let level = level_of(&kind);
-    let kind = Some(kind);
-    pb::Command { on_epoch, at_wall_us, by, asked: None, format: COMMAND_FORMAT, level, kind }
-}
-
-/// What the history says about a decision.
-#[derive(Default)]
-pub(super) struct HistoryDetails<'a> {
-    pub(super) kind: DecisionKind,
-    pub(super) why: &'a str,
-    pub(super) asked_by: &'a str,
-    pub(super) node: Option<NodeId>,
-    pub(super) clients_waited_us: u64,
+    pb::Command {
+        on_epoch: on_epoch.0,
+        at_wall_us,
+        by: by.0,
+        asked: None,
+        format: COMMAND_FORMAT,
+        level: level_of(&kind),
+        kind: Some(kind),
+    }
 }
 
 pub(super) fn refuse_if(refused: bool, why: impl FnOnce() -> String) -> Result<(), Refusal> {
@@ -101,11 +96,11 @@ impl State {
     }
 
     fn decide(&mut self, command: &pb::Command) -> CommandResult {
-        let on = command.on_epoch;
+        let on_epoch = command.on_epoch;
         let epoch = self.epoch;
         let at = command.at_wall_us;
-        refuse_if(on != epoch.0, || {
-            format!("decided in epoch {on}, but the epoch is {epoch} now")
+        refuse_if(on_epoch != epoch.0, || {
+            format!("decided in epoch {on_epoch}, but the epoch is {epoch} now")
         })?;
         let kind = command.kind.as_ref().ok_or("the command is of an unknown kind")?;
         let completed =
@@ -143,30 +138,28 @@ impl State {
             Kind::MemberStep(step) => self.on_member_step(at, step),
             Kind::MemberSet(set) => self.on_member_set(at, set),
             Kind::LossAccepted(accepted) => self.on_loss_accepted(at, accepted),
-            Kind::TailLost(lost) => {
-                let (why, node) = self.on_tail_lost(lost)?;
-                let about = HistoryDetails {
-                    kind: DecisionKind::TransactionsLost,
-                    why: &why,
-                    ..Default::default()
-                };
-                self.record(at, HistoryDetails { node: Some(node), asked_by: AUTOMATIC, ..about });
-                Ok(())
-            }
+            Kind::TailLost(lost) => self.on_tail_lost(at, lost),
         }
     }
 
-    pub(super) fn record(&mut self, wall_us: u64, about: HistoryDetails<'_>) {
+    pub(super) fn record(
+        &mut self,
+        wall_us: u64,
+        kind: DecisionKind,
+        node: Option<NodeId>,
+        asked_by: &str,
+        why: &str,
+    ) {
         self.decisions += 1;
         self.history.push_back(HistoryEntry {
             number: self.decisions,
             wall_us,
             epoch: self.epoch,
-            what: about.kind.name().to_owned(),
-            why: clip(about.why),
-            asked_by: clip(about.asked_by),
-            node: about.node,
-            clients_waited_us: about.clients_waited_us,
+            what: kind.name().to_owned(),
+            why: clip(why),
+            asked_by: clip(asked_by),
+            node,
+            clients_waited_us: 0,
             index: self.applied,
         });
         while self.history.len() > HISTORY_MAX {
@@ -175,22 +168,14 @@ impl State {
     }
 
     pub(super) fn known(&self, node: NodeId) -> Result<(), Refusal> {
-        let unknown = !self.members.contains_key(&node);
-        refuse_if(unknown, || format!("node {node} is not a member"))
+        refuse_if(!self.members.contains_key(&node), || format!("node {node} is not a member"))
     }
 
     /// Records a refusal in the history, but only once: the node repeats its command at every start. Other refusals are
     /// not recorded.
     pub(super) fn record_once(&mut self, at: u64, kind: DecisionKind, why: &str, node: NodeId) {
         if self.history.iter().all(|decision| decision.kind() != kind || decision.why != why) {
-            let about = HistoryDetails {
-                kind,
-                why,
-                asked_by: AUTOMATIC,
-                node: Some(node),
-                ..Default::default()
-            };
-            self.record(at, about);
+            self.record(at, kind, Some(node), AUTOMATIC, why);
         }
     }
 
@@ -246,16 +231,7 @@ impl State {
         self.packs_on_low_space_by_default |= bootstrap && fence.packs_on_low_space;
         self.epoch = epoch;
         self.fenced_wall_us = at;
-        self.record(
-            at,
-            HistoryDetails {
-                kind: DecisionKind::Fence,
-                why: &fencing.why,
-                asked_by: &fencing.asked_by,
-                node: fencing.target,
-                ..Default::default()
-            },
-        );
+        self.record(at, DecisionKind::Fence, fencing.target, &fencing.asked_by, &fencing.why);
         self.fencing = Some(fencing);
         Ok(())
     }
@@ -269,16 +245,10 @@ impl State {
         self.check_reported(&mastership, elect.lives)?;
         let switched = self.check_generation(&mastership.generation)?;
         let asked_by = self.fencing.take().expect("just looked at").asked_by;
-        let about =
-            HistoryDetails { why: &mastership.why, asked_by: &asked_by, ..Default::default() };
-        self.record(
-            at,
-            HistoryDetails { kind: DecisionKind::Elect, node: Some(mastership.master), ..about },
-        );
+        self.record(at, DecisionKind::Elect, Some(mastership.master), &asked_by, &mastership.why);
         if switched {
-            let agreed = self.pack.as_ref().and_then(|pack| pack.block_root);
             mastership.generation.since_wall_us = at;
-            mastership.generation.block_root = agreed;
+            mastership.generation.block_root = self.pack.as_ref().and_then(|pack| pack.block_root);
             let floor = Seq(mastership.floor.tip.as_ref().map_or(0, |tip| tip.seq));
             self.begin_generation(at, &mastership.generation, floor);
             self.pack_again = None;
@@ -311,8 +281,8 @@ impl State {
         let Mastership { master, boot, voters, floor_holder, .. } = elected;
         self.known(*master)?;
         self.known(*floor_holder)?;
-        let may = self.members.get(master).is_some_and(|member| member.may_be_master);
-        refuse_if(!may, || format!("node {master} may not be master"))?;
+        let may_be_master = self.members.get(master).is_some_and(|member| member.may_be_master);
+        refuse_if(!may_be_master, || format!("node {master} may not be master"))?;
         refuse_if(boot.0 == 0, || format!("node {master} reports no boot id"))?;
         refuse_if(!voters.contains(master), || format!("node {master} is not among the voters"))?;
         let before = self.voters();
@@ -329,9 +299,10 @@ impl State {
     /// majority includes one of them, or the last elected master alone if the same process still runs (`lives` is its
     /// boot id). Elections of the earliest versions do not list who reported, and pass.
     fn check_reported(&self, elected: &Mastership, lives: u64) -> CommandResult {
-        let (Some(before), false) = (&self.mastership, elected.reported.is_empty()) else {
+        let Some(before) = &self.mastership else { return Ok(()) };
+        if elected.reported.is_empty() {
             return Ok(());
-        };
+        }
         let voters = &self.settled_voters;
         let reported = elected.reported.iter().filter(|node| voters.contains(node)).count();
         let alone =
@@ -360,13 +331,9 @@ impl State {
             return Ok(false);
         }
         let pack = self.pack.as_ref().filter(|pack| pack.generation == number);
-        let Some(pack) = pack else {
-            return Err(format!(
-                "generation {number} is neither {} nor being packed",
-                current.number
-            )
-            .into());
-        };
+        let pack = pack.ok_or_else(|| {
+            format!("generation {number} is neither {} nor being packed", current.number)
+        })?;
         let (Some(seal), Some(base_hash)) = (&pack.seal, pack.base_hash) else {
             return Err(format!("generation {number} has no agreed base").into());
         };
@@ -395,9 +362,7 @@ impl State {
             self.packs_changed = self.applied;
         }
         let asked_by = pack.map_or(AUTOMATIC.into(), |pack| pack.asked_by);
-        let about =
-            HistoryDetails { kind: DecisionKind::Generation, why: &why, ..Default::default() };
-        self.record(at, HistoryDetails { asked_by: &asked_by, ..about });
+        self.record(at, DecisionKind::Generation, None, &asked_by, &why);
         self.finish_restore(at, floor, &asked_by);
         self.packed_oids = self.oid_limit;
         self.generations.push_back(record.clone());
@@ -417,19 +382,14 @@ impl State {
         let follows = seq.0 > floor && seq.0 < NUMBER_MAX;
         refuse_if(!follows, || format!("seq {seq} does not follow the floor {floor}"))?;
         let why = format!("its epoch start is committed at seq {seq}");
-        let about = HistoryDetails {
-            kind: DecisionKind::Opened,
-            why: &why,
-            asked_by: AUTOMATIC,
-            ..Default::default()
-        };
-        let node = Some(mastership.master);
+        let master = mastership.master;
         let shrinks = mastership.voters.len() < self.settled_voters.len();
-        if !(shrinks && mutant!(DroppedStillCounts)) {
+        if !shrinks || !mutant!(DroppedStillCounts) {
             self.settled_voters = mastership.voters.clone();
         }
-        let clients_waited_us = opened.clients_waited_us;
-        self.record(at, HistoryDetails { node, clients_waited_us, ..about });
+        self.record(at, DecisionKind::Opened, Some(master), AUTOMATIC, &why);
+        self.history.back_mut().expect("just recorded").clients_waited_us =
+            opened.clients_waited_us;
         self.opened = Some(seq);
         self.note_restore_opened(seq);
         Ok(())
@@ -459,25 +419,17 @@ impl State {
     fn on_hook_ran(&mut self, at: u64, ran: &pb::HookRan) -> CommandResult {
         let node = NodeId(ran.node);
         self.known(node)?;
-        let hooks: Vec<usize> = (0..self.history.len())
-            .filter(|nth| {
-                matches!(self.history[*nth].kind(), DecisionKind::Hook | DecisionKind::HookFailed)
-            })
-            .collect();
-        if hooks.len() >= HISTORY_MAX / 4 {
-            self.history.remove(hooks[0]);
+        let is_hook = |entry: &HistoryEntry| {
+            matches!(entry.kind(), DecisionKind::Hook | DecisionKind::HookFailed)
+        };
+        let hook_count = self.history.iter().filter(|entry| is_hook(entry)).count();
+        if hook_count >= HISTORY_MAX / 4
+            && let Some(oldest) = self.history.iter().position(is_hook)
+        {
+            self.history.remove(oldest);
         }
         let kind = if ran.failed { DecisionKind::HookFailed } else { DecisionKind::Hook };
-        self.record(
-            at,
-            HistoryDetails {
-                kind,
-                why: &ran.text,
-                asked_by: &ran.asked_by,
-                node: Some(node),
-                ..Default::default()
-            },
-        );
+        self.record(at, kind, Some(node), &ran.asked_by, &ran.text);
         Ok(())
     }
 
@@ -491,17 +443,18 @@ impl State {
             |id: &NodeId| self.members[id].role == Role::Voter && !self.settled_voters.contains(id);
         let lacks_copies =
             self.may_shrink() && (!self.is_open() || self.raft_voters.iter().any(is_dropped));
-        if lacks_copies && name == settings::DURABILITY && value.as_deref() == Some("all") {
+        if lacks_copies
+            && name == settings::DURABILITY
+            && value.as_deref() == Some(Durability::All.name())
+        {
             return Remedy::WaitUntilHealthy
                 .refuse("commits would not wait for a voter that was dropped");
         }
         let before = self.settings.get(name).cloned();
         refuse_if(value == before, || format!("{name} is {} already", shown(&value)))?;
-        let after = *after;
         let changed = self.setting_changed(name);
-        let stale = after != changed && !mutant!(LateSettingTaken);
-        if stale {
-            return Remedy::RecheckSettings.refuse(changed_since(name, after, changed));
+        if *after != changed && !mutant!(LateSettingTaken) {
+            return Remedy::RecheckSettings.refuse(changed_since(name, *after, changed));
         }
         let why = format!("{name} = {}, was {}", shown(&value), shown(&before));
         match value {
@@ -509,15 +462,7 @@ impl State {
             None => self.settings.remove(name),
         };
         self.settings_changed.insert(name.clone(), self.applied);
-        self.record(
-            at,
-            HistoryDetails {
-                kind: DecisionKind::Setting,
-                why: &why,
-                asked_by,
-                ..Default::default()
-            },
-        );
+        self.record(at, DecisionKind::Setting, None, asked_by, &why);
         self.note_alone();
         Ok(())
     }

@@ -6,7 +6,7 @@
 use packmaster_proto::control as pb;
 
 use super::DecisionKind;
-use super::apply::{AUTOMATIC, CommandResult, HistoryDetails, refuse_if};
+use super::apply::{AUTOMATIC, CommandResult, refuse_if};
 use super::settings::ARCHIVE_URL;
 use super::state::State;
 use crate::types::NodeId;
@@ -35,9 +35,7 @@ impl State {
             "another archiver was chosen in the meantime".into()
         })?;
         self.archiver = pb::Archiver { node: node.0, index: self.applied };
-        let about =
-            HistoryDetails { kind: DecisionKind::Archiver, why: &named.why, ..Default::default() };
-        self.record(at, HistoryDetails { asked_by: AUTOMATIC, node: Some(node), ..about });
+        self.record(at, DecisionKind::Archiver, Some(node), AUTOMATIC, &named.why);
         Ok(())
     }
 }

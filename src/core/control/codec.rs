@@ -17,6 +17,7 @@ use super::state::{
     Mastership, Member, MemberConfig, OutvotedBuild, Pack, PackMarkResult, PackToRestart,
     PendingElection, Reason, Role, State,
 };
+use crate::replication::wire::put_chain;
 use crate::types::{BlockRoot, BootId, Chain, Epoch, Generation, NodeId, Oid, PackId, Seq};
 
 const STATE_FORMAT: u32 = 1;
@@ -87,10 +88,7 @@ impl State {
             history: self.history.iter().map(put_decision).collect(),
             decisions: self.decisions,
             fenced_wall_us: self.fenced_wall_us,
-            pack_again: self
-                .pack_again
-                .as_ref()
-                .map_or_else(String::new, |again| again.asked_by.clone()),
+            pack_again: self.pack_again.clone().map(|again| again.asked_by).unwrap_or_default(),
             pack_again_id: self.pack_again.as_ref().map_or(0, |again| again.id.0),
             packs_changed: self.packs_changed,
             pause_changed: self.pause_changed,
@@ -146,10 +144,7 @@ fn from_message(state: pb::ControlState) -> Result<State, InvalidField> {
     let generations = state.generations.iter().map(get_generation);
     let promises = state.promises.iter().map(|(node, epoch)| (NodeId(*node), Epoch(*epoch)));
     let odd_builds = state.odd_builds.iter().map(get_odd_build);
-    let rescues = state
-        .rescues
-        .iter()
-        .map(|id| id[..].try_into().map_err(|_| InvalidField::DiskUuid(id.len())));
+    let rescues = state.rescues.iter().map(|id| decode_uuid(id));
     let has_replacements = state.replacements.is_some();
     let mut state = State {
         promises: promises.collect(),
@@ -200,7 +195,9 @@ fn from_message(state: pb::ControlState) -> Result<State, InvalidField> {
         state.raft_voters = state.members.keys().copied().collect();
         state.last_node = state.members.keys().next_back().copied().unwrap_or_default();
     }
-    if let Some(elected) = state.mastership.as_ref().filter(|_| state.settled_voters.is_empty()) {
+    if state.settled_voters.is_empty()
+        && let Some(elected) = &state.mastership
+    {
         state.settled_voters = elected.voters.clone();
     }
     if !has_replacements {
@@ -230,10 +227,8 @@ fn check(state: &State) -> Result<(), InvalidField> {
     let restoring = state.restoring().map(|restore| restore.generation);
     let is_pack =
         restoring.is_none() || restoring == state.pack.as_ref().map(|pack| pack.generation.0);
-    must(
-        is_pack && state.restores.done.len() <= GENERATIONS_MAX,
-        "the restores do not fit the packs",
-    )?;
+    let few = state.restores.done.len() <= GENERATIONS_MAX;
+    must(is_pack && few, "the restores do not fit the packs")?;
     let current = state.generations.back();
     if let Some(pack) = &state.pack {
         let follows = current.is_some_and(|record| record.number.next() == pack.generation);
@@ -248,10 +243,8 @@ fn check(state: &State) -> Result<(), InvalidField> {
     must(votes, "a Raft voter, or a member that leaves, is not a member")?;
     let given = state.members.keys().all(|id| *id <= state.last_node);
     must(given && state.last_node.0 < NUMBER_MAX, "a member has an id that was never given")?;
-    must(
-        super::maintenance::nodes(&state.maintenance).all(|id| known(&id)),
-        "maintenance is arranged for a node that is not a member",
-    )?;
+    let planned = super::maintenance::nodes(&state.maintenance).all(|id| known(&id));
+    must(planned, "maintenance is arranged for a node that is not a member")?;
     let builders = state.pack.iter().flat_map(|pack| pack.builds.keys());
     let members = builders.chain(state.odd_builds.keys()).all(known);
     must(members, "a node that is not a member has built a base")?;
@@ -260,22 +253,16 @@ fn check(state: &State) -> Result<(), InvalidField> {
     let promised = state.promises.iter().all(|(node, epoch)| known(node) && *epoch <= state.epoch);
     must(promised, "a promise is from a node that is not a member, or greater than the epoch")?;
     let Some(elected) = &state.mastership else {
-        return must(
-            state.opened.is_none() && current.is_none(),
-            "there is a generation or an opening without a master",
-        );
+        let is_blank = state.opened.is_none() && current.is_none();
+        return must(is_blank, "there is a generation or an opening without a master");
     };
     let order = elected.epoch <= state.epoch && (fenced.is_some() || elected.epoch == state.epoch);
     must(order, "the master belongs to another epoch")?;
-    must(
-        current.is_some_and(|record| record.same(&elected.generation)),
-        "the master's generation is not the current one",
-    )?;
+    let is_current = current.is_some_and(|record| record.same(&elected.generation));
+    must(is_current, "the master's generation is not the current one")?;
     let settled = &state.settled_voters;
-    must(
-        settled.iter().all(known) && settled.is_sorted_by(|a, b| a < b),
-        "the settled voters are not distinct members",
-    )?;
+    let distinct = settled.iter().all(known) && settled.is_sorted_by(|a, b| a < b);
+    must(distinct, "the settled voters are not distinct members")?;
     let voters = !elected.voters.is_empty() && elected.voters.iter().all(known);
     must(voters && known(&elected.master), "the master or a voter is not a member")
 }
@@ -290,8 +277,8 @@ pub(super) fn get_chain(what: &'static str, bytes: &[u8]) -> Result<Chain, Inval
     Chain::from_slice(bytes).ok_or(InvalidField::Hash { what, len: bytes.len() })
 }
 
-fn put_chain(chain: &Chain) -> Bytes {
-    Bytes::copy_from_slice(&chain.0)
+pub(super) fn decode_uuid(bytes: &[u8]) -> Result<[u8; 16], InvalidField> {
+    bytes.try_into().map_err(|_| InvalidField::DiskUuid(bytes.len()))
 }
 
 /// Decodes a block root; None if the field is empty, as in messages of older versions.
@@ -332,10 +319,8 @@ fn put_member(member: &Member) -> pb::Member {
 }
 
 pub(super) fn get_member(member: &pb::Member) -> Result<Member, InvalidField> {
-    let disk_uuid = match &member.disk_uuid[..] {
-        [] => None,
-        uuid => Some(uuid.try_into().map_err(|_| InvalidField::DiskUuid(uuid.len()))?),
-    };
+    let has_disk = !member.disk_uuid.is_empty();
+    let disk_uuid = has_disk.then(|| decode_uuid(&member.disk_uuid)).transpose()?;
     let role = Role::of(member);
     Ok(Member {
         id: some_node(member.id).ok_or(InvalidField::Absurd("node 0 does not exist"))?,
@@ -411,10 +396,8 @@ pub(super) fn get_mastership(elect: &pb::Elect) -> Result<Mastership, InvalidFie
     if voters.len() != elect.voters.len() || voters.contains(&NodeId(0)) {
         return Err(InvalidField::Voters(elect.voters.clone()));
     }
-    let generation = elect
-        .generation
-        .as_ref()
-        .ok_or(InvalidField::Absurd("the election names no generation"))?;
+    let generation = elect.generation.as_ref();
+    let generation = generation.ok_or(InvalidField::Absurd("the election names no generation"))?;
     let floor = elect.floor.clone().ok_or(InvalidField::Absurd("the election has no floor"))?;
     check_position(&floor)?;
     Ok(Mastership {
@@ -441,10 +424,10 @@ fn check_position(position: &replication::Position) -> Result<(), InvalidField> 
 fn put_generation(record: &GenerationRecord) -> pb::GenerationRecord {
     pb::GenerationRecord {
         number: record.number.0,
-        base_hash: put_chain(&record.base_hash),
+        base_hash: put_chain(record.base_hash),
         pack_seq: record.pack_seq.0,
         cut_seq: record.cut_seq.0,
-        cut_chain: put_chain(&record.cut_chain),
+        cut_chain: put_chain(record.cut_chain),
         since_wall_us: record.since_wall_us,
         block_root: put_root(record.block_root),
     }
@@ -477,7 +460,7 @@ fn put_pack(pack: &Pack) -> pb::PackState {
         generation: pack.generation.0,
         pack_seq: seal.pack_seq.0,
         cut_seq: seal.cut_seq.0,
-        cut_chain: put_chain(&seal.cut_chain),
+        cut_chain: put_chain(seal.cut_chain),
         dead_count: seal.dead_count,
         file_bytes: seal.file_bytes,
         kept_bytes: seal.kept_bytes,
@@ -492,7 +475,7 @@ fn put_pack(pack: &Pack) -> pb::PackState {
         started_wall_us: pack.started_wall_us,
         asked_by: pack.asked_by.clone(),
         seal,
-        base_hash: pack.base_hash.as_ref().map_or(Bytes::new(), put_chain),
+        base_hash: pack.base_hash.map_or(Bytes::new(), put_chain),
         base_len: pack.base_len,
         ready: pack.ready.iter().map(|node| node.0).collect(),
         block_root: put_root(pack.block_root),
@@ -529,7 +512,7 @@ fn get_pack(pack: &pb::PackState) -> Result<Pack, InvalidField> {
 fn put_build(pack: &Pack, node: NodeId, built: &BuiltBase) -> pb::PackBase {
     pb::PackBase {
         generation: pack.generation.0,
-        base_hash: put_chain(&built.base_hash),
+        base_hash: put_chain(built.base_hash),
         node: node.0,
         base_len: built.base_len,
         block_root: put_root(built.block_root),
@@ -549,7 +532,7 @@ fn put_odd_build((node, odd): (&NodeId, &OutvotedBuild)) -> pb::OddBuild {
     pb::OddBuild {
         node: node.0,
         generation: odd.generation.0,
-        base_hash: put_chain(&odd.base_hash),
+        base_hash: put_chain(odd.base_hash),
         wall_us: odd.wall_us,
     }
 }

@@ -68,7 +68,7 @@ kinds! {
     /// An election has cancelled the pack, which then starts again.
     PackInterrupted = "pack cancelled by election",
     RestoreStart = "restore start",
-    /// The earlier state is current.
+    /// A restore has taken effect: the database has the earlier state again.
     Restore = "restore",
     RestoreCancelled = "restore cancelled",
     /// Another node writes the archive.

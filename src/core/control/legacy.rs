@@ -15,7 +15,7 @@ const NO_SUCH: u64 = u64::MAX;
 /// Fills in what the command leaves out, as if it had been decided on this state.
 pub fn decided_on(state: &State, kind: Kind) -> Kind {
     let pack = state.pack().map_or(NO_SUCH, |pack| pack.id.0);
-    let or = |said: u64, known: u64| if said == 0 { known } else { said };
+    let or = |given: u64, current: u64| if given == 0 { current } else { given };
     match kind {
         Kind::Fence(mut fence) => {
             let switch = fence.reason() == Reason::GenerationSwitch;

@@ -9,7 +9,8 @@
 
 use packmaster_proto::control as pb;
 
-use super::apply::NUMBER_MAX;
+use super::DecisionKind;
+use super::apply::{AUTOMATIC, CommandResult, NUMBER_MAX};
 use super::codec::InvalidField;
 use super::refusal::Refusal;
 use super::settings::DURABILITY;
@@ -30,18 +31,14 @@ impl State {
         self.losses.iter()
     }
 
-    /// The master of this epoch if it could acknowledge alone.
-    fn alone_in(&self, epoch: Epoch) -> Option<NodeId> {
-        self.alone.get(&epoch).copied()
-    }
-
     /// Notes that the present master may acknowledge alone, if the setting is `local`.
     pub(super) fn note_alone(&mut self) {
         let is_local = self.setting(DURABILITY) == Some(Durability::Local.name());
-        let Some((master, _)) = self.master().filter(|_| is_local) else { return };
-        self.alone.insert(self.epoch, master);
-        while self.alone.len() > ALONE_MAX {
-            self.alone.pop_first();
+        if is_local && let Some((master, _)) = self.master() {
+            self.alone.insert(self.epoch, master);
+            while self.alone.len() > ALONE_MAX {
+                self.alone.pop_first();
+            }
         }
     }
 
@@ -50,7 +47,7 @@ impl State {
         let loss = get_loss(lost)?;
         let node = loss.node;
         let epoch = loss.epoch;
-        if self.alone_in(epoch) != Some(node) {
+        if self.alone.get(&epoch) != Some(&node) {
             return Err(format!("node {node} acknowledged nothing alone in epoch {epoch}").into());
         }
         let known =
@@ -61,11 +58,7 @@ impl State {
         Ok(loss)
     }
 
-    /// Adds the loss. Returns its text for the history.
-    pub(super) fn on_tail_lost(
-        &mut self,
-        lost: &pb::TailLost,
-    ) -> Result<(String, NodeId), Refusal> {
+    pub(super) fn on_tail_lost(&mut self, at: u64, lost: &pb::TailLost) -> CommandResult {
         let loss = self.may_be_lost(lost)?;
         let LostTail { transactions, epoch, after, to, kept, node, .. } = &loss;
         let why = format!(
@@ -73,13 +66,13 @@ impl State {
              (durability local): seq {} to {to}, kept in {kept}",
             after.next()
         );
-        let node = *node;
+        self.record(at, DecisionKind::TransactionsLost, Some(*node), AUTOMATIC, &why);
         self.lost_transactions = self.lost_transactions.saturating_add(*transactions);
         self.losses.push_back(loss);
         while self.losses.len() > LOSSES_MAX {
             self.losses.pop_front();
         }
-        Ok((why, node))
+        Ok(())
     }
 }
 
@@ -145,14 +138,30 @@ mod tests {
     #[test]
     fn a_loss_counts_once_and_only_if_the_master_could_acknowledge_alone() {
         let mut state = state();
-        let (why, node) = state.on_tail_lost(&lost(4, "orphans/a")).unwrap();
+        state.on_tail_lost(0, &lost(4, "orphans/a")).unwrap();
+        let entry = state.history.back().unwrap();
+        let why = &entry.why;
         assert!(why.contains("up to 3 transactions") && why.contains("seq 11 to 14"), "{why}");
-        assert_eq!((node, state.lost_transactions), (NodeId(1), 3));
-        assert!(state.on_tail_lost(&lost(4, "orphans/a")).unwrap_err().0.contains("already known"));
-        assert!(state.on_tail_lost(&lost(5, "orphans/b")).unwrap_err().0.contains("nothing alone"));
+        assert_eq!((entry.node, state.lost_transactions), (Some(NodeId(1)), 3));
+        assert!(
+            state
+                .on_tail_lost(0, &lost(4, "orphans/a"))
+                .unwrap_err()
+                .reason
+                .0
+                .contains("already known")
+        );
+        assert!(
+            state
+                .on_tail_lost(0, &lost(5, "orphans/b"))
+                .unwrap_err()
+                .reason
+                .0
+                .contains("nothing alone")
+        );
         let other = pb::TailLost { node: 2, ..lost(4, "orphans/b") };
-        assert!(state.on_tail_lost(&other).unwrap_err().0.contains("nothing alone"));
-        state.on_tail_lost(&lost(4, "orphans/b")).unwrap();
+        assert!(state.on_tail_lost(0, &other).unwrap_err().reason.0.contains("nothing alone"));
+        state.on_tail_lost(0, &lost(4, "orphans/b")).unwrap();
         assert_eq!((state.losses().count(), state.lost_transactions), (2, 6));
         assert_eq!(State::decode(&state.encode()), Ok(state));
     }

@@ -11,10 +11,10 @@ use std::time::Duration;
 use packmaster_proto::control as pb;
 
 use super::DecisionKind;
-use super::apply::{AUTOMATIC, CommandResult, HistoryDetails, changed_since, clip, refuse_if};
+use super::apply::{AUTOMATIC, CommandResult, changed_since, clip, refuse_if};
 use super::member_set::because;
 use super::refusal::Remedy;
-use super::state::{Role, State};
+use super::state::{Member, Role, State};
 use crate::types::NodeId;
 
 /// The nodes that are paused, drained, or the target of a scheduled promote.
@@ -83,16 +83,7 @@ impl State {
             None if pause.asked_by == AUTOMATIC => "the pause has expired".into(),
             _ => String::new(),
         };
-        self.arranged(
-            at,
-            HistoryDetails {
-                kind,
-                why: &why,
-                asked_by: &pause.asked_by,
-                node,
-                ..Default::default()
-            },
-        );
+        self.arranged(at, kind, node, &pause.asked_by, &why);
         Ok(wanted)
     }
 
@@ -120,16 +111,7 @@ impl State {
             (DecisionKind::DrainUndone, format!("{name} serves clients again"))
         };
         let why = because(&why, &drain.reason);
-        self.arranged(
-            at,
-            HistoryDetails {
-                kind,
-                why: &why,
-                asked_by: &drain.asked_by,
-                node: Some(node),
-                ..Default::default()
-            },
-        );
+        self.arranged(at, kind, Some(node), &drain.asked_by, &why);
         Ok(())
     }
 
@@ -140,14 +122,10 @@ impl State {
     ) -> CommandResult {
         let &pb::PromoteSchedule { target, at_wall_us, ref asked_by, ref reason, after } = schedule;
         self.is_last_arrangement(after)?;
-        let about = HistoryDetails { asked_by, ..Default::default() };
         if target == 0 {
             let cancelled = self.maintenance.promote.take().ok_or("no promote is scheduled")?;
-            let node = Some(NodeId(cancelled.target));
-            self.arranged(
-                at,
-                HistoryDetails { kind: DecisionKind::PromoteCancelled, why: reason, node, ..about },
-            );
+            let node = NodeId(cancelled.target);
+            self.arranged(at, DecisionKind::PromoteCancelled, Some(node), asked_by, reason);
             return Ok(());
         }
         if let Some(other) = &self.maintenance.promote {
@@ -164,15 +142,7 @@ impl State {
             _ => format!("in {}", span(at, at_wall_us)),
         };
         let why = because(&when, reason);
-        self.arranged(
-            at,
-            HistoryDetails {
-                kind: DecisionKind::PromoteScheduled,
-                why: &why,
-                node: Some(node),
-                ..about
-            },
-        );
+        self.arranged(at, DecisionKind::PromoteScheduled, Some(node), asked_by, &why);
         let id = self.applied;
         let asked_by = clip(asked_by);
         let reason = clip(reason);
@@ -184,46 +154,49 @@ impl State {
     /// Consumes the scheduled promote with this id for a fence, so that it runs once, and not after a cancellation.
     /// The id 0 means that the fence names no schedule.
     pub(super) fn take_scheduled(&mut self, id: u64) -> CommandResult {
-        let is_gone =
-            id != 0 && self.maintenance.promote.take_if(|promote| promote.id == id).is_none();
-        if is_gone { Err("this promote is no longer scheduled".into()) } else { Ok(()) }
+        if id != 0 {
+            let promote = self.maintenance.promote.take_if(|promote| promote.id == id);
+            promote.ok_or("this promote is no longer scheduled")?;
+        }
+        Ok(())
     }
 
     fn is_promotable(&self, node: NodeId) -> bool {
-        let may = self
-            .member(node)
-            .is_some_and(|member| member.role == Role::Voter && member.may_be_master);
-        may && !self.is_leaving(node) && !self.maintenance.is_drained(node)
+        let may_lead = |member: &Member| member.role == Role::Voter && member.may_be_master;
+        self.member(node).is_some_and(may_lead)
+            && !self.is_leaving(node)
+            && !self.maintenance.is_drained(node)
     }
 
     fn is_last_arrangement(&self, after: u64) -> CommandResult {
         let changed = self.pause_changed;
-        let stale = after != changed && !mutant!(LateSettingTaken);
-        if stale {
-            return Remedy::RecheckPlannedWork.refuse(changed_since(
-                "the planned work",
-                after,
-                changed,
-            ));
+        if after != changed && !mutant!(LateSettingTaken) {
+            let reason = changed_since("the planned work", after, changed);
+            return Remedy::RecheckPlannedWork.refuse(reason);
         }
         Ok(())
     }
 
     fn refuse_for_scheduled_promote(&self, target: NodeId) -> CommandResult {
         let name = self.name_of(target);
-        Remedy::CancelPromoteOf(name.to_string())
-            .refuse(format!("a promote of {name} is scheduled"))
+        Remedy::CancelPromoteOf(name.clone()).refuse(format!("a promote of {name} is scheduled"))
     }
 
-    fn arranged(&mut self, at: u64, about: HistoryDetails<'_>) {
+    fn arranged(
+        &mut self,
+        at: u64,
+        kind: DecisionKind,
+        node: Option<NodeId>,
+        asked_by: &str,
+        why: &str,
+    ) {
         self.pause_changed = self.applied;
-        self.record(at, about);
+        self.record(at, kind, node, asked_by, why);
     }
 }
 
 /// The duration between two points in time, in whole seconds, such as "1h 30m".
 fn span(from_us: u64, to_us: u64) -> humantime::FormattedDuration {
-    humantime::format_duration(Duration::from_secs(
-        to_us.saturating_sub(from_us).div_ceil(1_000_000),
-    ))
+    let seconds = to_us.saturating_sub(from_us).div_ceil(1_000_000);
+    humantime::format_duration(Duration::from_secs(seconds))
 }

@@ -10,7 +10,7 @@
 use packmaster_proto::control as pb;
 
 use super::DecisionKind;
-use super::apply::{AUTOMATIC, CommandResult, HistoryDetails, clip, refuse_if};
+use super::apply::{AUTOMATIC, CommandResult, clip, refuse_if};
 use super::refusal::Refusal;
 use super::state::{Member, MemberConfig, Role, State};
 use crate::types::NodeId;
@@ -41,33 +41,31 @@ impl Member {
         Member { configured, moved: false, ..self }
     }
 
-    /// The member after it has reported its configuration, `said`.
-    fn after_report(&self, said: Member) -> Member {
-        let said = Member { role: self.role, ..said.with_own_configuration() };
+    fn after_report(&self, reported: Member) -> Member {
+        let reported = Member { role: self.role, ..reported.with_own_configuration() };
         let Some(before) = &self.configured else {
-            return Member { moved: self.has_left(&said.peer), ..said };
+            return Member { moved: self.has_left(&reported.peer), ..reported };
         };
-        let text = |said: String, before: &String, present: &String| {
-            if said == *before { present.clone() } else { said }
+        let text = |reported: String, before: &String, present: &String| {
+            if reported == *before { present.clone() } else { reported }
         };
-        let peer = text(said.peer, &before.peer, &self.peer);
-        let is_same = said.priority == before.priority;
-        let priority = if is_same { self.priority } else { said.priority };
-        let is_same = said.may_be_master == before.may_be_master;
-        let may_be_master = if is_same { self.may_be_master } else { said.may_be_master };
+        let peer = text(reported.peer, &before.peer, &self.peer);
+        let is_same = reported.priority == before.priority;
+        let priority = if is_same { self.priority } else { reported.priority };
+        let is_same = reported.may_be_master == before.may_be_master;
+        let may_be_master = if is_same { self.may_be_master } else { reported.may_be_master };
         Member {
-            name: text(said.name, &before.name, &self.name),
-            durus: text(said.durus, &before.durus, &self.durus),
-            http: text(said.http, &before.http, &self.http),
+            name: text(reported.name, &before.name, &self.name),
+            durus: text(reported.durus, &before.durus, &self.durus),
+            http: text(reported.http, &before.http, &self.http),
             moved: self.has_left(&peer),
             peer,
             priority,
             may_be_master,
-            ..said
+            ..reported
         }
     }
 
-    /// The member after an administrator has changed it.
     fn after_change(&self, change: &pb::MemberChange) -> Result<Member, Refusal> {
         let text = |new: &Option<String>, present: &String| clip(new.as_ref().unwrap_or(present));
         let role = match &change.role {
@@ -117,8 +115,8 @@ impl Member {
         };
         let both = values(self).into_iter().zip(values(after));
         let changed = both.filter(|((_, old), (_, new))| old != new);
-        let told = changed.map(|((what, old), (_, new))| format!("{what} = {new}, was {old}"));
-        told.collect::<Vec<_>>().join("; ")
+        let lines = changed.map(|((what, old), (_, new))| format!("{what} = {new}, was {old}"));
+        lines.collect::<Vec<_>>().join("; ")
     }
 
     /// Describes the values in effect that differ from this member's configuration; empty if none do.
@@ -133,10 +131,10 @@ impl Member {
 
 impl State {
     /// Merges the configuration that a member has reported. Returns the updated member.
-    pub(super) fn reported(&mut self, at: u64, said: Member) -> Member {
-        let present = &self.members[&said.id];
-        let role = if self.mastership.is_none() { said.role } else { present.role };
-        let mut member = Member { role, ..present.after_report(said) };
+    pub(super) fn reported(&mut self, at: u64, reported: Member) -> Member {
+        let present = &self.members[&reported.id];
+        let role = if self.mastership.is_none() { reported.role } else { present.role };
+        let mut member = Member { role, ..present.after_report(reported) };
         // Keep a member that may be master. Before the first election this is not checked, since the other members'
         // values are only those in the local configuration.
         if self.mastership.is_some() && !self.can_lead_with(&member) {
@@ -144,24 +142,15 @@ impl State {
         }
         let changes = present.changes(&member);
         let is_edited = present.configured.is_some() && !changes.is_empty();
-        let is_renamed = present
-            .configured
-            .as_ref()
-            .zip(member.configured.as_ref())
-            .is_some_and(|(old, new)| old.name != new.name);
+        let configs = present.configured.as_ref().zip(member.configured.as_ref());
+        let is_renamed = configs.is_some_and(|(old, new)| old.name != new.name);
         if self.mastership.is_some() && (present.peer != member.peer || is_renamed) {
             // All nodes connect to the new address, and accept only certificates with the new name.
             self.members_changed = self.applied;
         }
         if self.mastership.is_some() && is_edited {
             let why = format!("{}'s configuration was edited: {changes}", member.name);
-            let about = HistoryDetails {
-                kind: DecisionKind::MemberSet,
-                why: &why,
-                node: Some(member.id),
-                ..HistoryDetails::default()
-            };
-            self.record(at, HistoryDetails { asked_by: AUTOMATIC, ..about });
+            self.record(at, DecisionKind::MemberSet, Some(member.id), AUTOMATIC, &why);
         }
         member
     }
@@ -214,13 +203,7 @@ impl State {
         let why = because(&format!("{name}: {changes}"), &set.reason);
         self.members.insert(node, member);
         self.members_changed = self.applied;
-        let about = HistoryDetails {
-            kind: DecisionKind::MemberSet,
-            why: &why,
-            node: Some(node),
-            ..HistoryDetails::default()
-        };
-        self.record(at, HistoryDetails { asked_by: &set.asked_by, ..about });
+        self.record(at, DecisionKind::MemberSet, Some(node), &set.asked_by, &why);
         Ok(())
     }
 

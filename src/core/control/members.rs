@@ -28,11 +28,11 @@ use packmaster_proto::control::MemberRole;
 use sha1::{Digest, Sha1};
 
 use super::DecisionKind;
-use super::apply::{AUTOMATIC, CommandResult, HistoryDetails, NUMBER_MAX, clip, refuse_if};
+use super::apply::{AUTOMATIC, CommandResult, NUMBER_MAX, clip, refuse_if};
 use super::codec::get_member;
 use super::member_set::because;
-use super::refusal::Remedy;
-use super::state::{Role, State};
+use super::refusal::{Refusal, Remedy};
+use super::state::{Member, Role, State};
 use crate::types::NodeId;
 
 /// Greatest number of members. More voters make every commit slower without making the data safer.
@@ -49,10 +49,7 @@ impl State {
     }
 
     pub(super) fn on_member_up(&mut self, at: u64, up: &pb::MemberUp) -> CommandResult {
-        let mut member = get_member(up.member.as_ref().ok_or("no member is named")?)?;
-        for text in [&mut member.name, &mut member.durus, &mut member.peer, &mut member.http] {
-            *text = clip(text);
-        }
+        let member = decode_clipped_member(up.member.as_ref())?;
         let id = member.id;
         let name = member.name.clone();
         let uuid = member.disk_uuid.ok_or("the member does not report its disk's uuid")?;
@@ -75,14 +72,7 @@ impl State {
                 let why = format!(
                     "{name} started for the first time; its disk is now bound to node {id}"
                 );
-                let node = Some(id);
-                let about = HistoryDetails {
-                    kind: DecisionKind::MemberUp,
-                    why: &why,
-                    node,
-                    ..Default::default()
-                };
-                self.record(at, HistoryDetails { asked_by: AUTOMATIC, ..about });
+                self.record(at, DecisionKind::MemberUp, Some(id), AUTOMATIC, &why);
             }
         }
         let member = self.reported(at, member);
@@ -98,16 +88,16 @@ impl State {
     ) -> CommandResult {
         let node = NodeId(replaced.node);
         self.known(node)?;
-        let [was, uuid] = [&replaced.was, &replaced.disk_uuid]
-            .map(|uuid| <[u8; 16]>::try_from(&uuid[..]).map_err(|_| "a disk's uuid has 16 bytes"));
-        let was = was?;
-        let uuid = uuid?;
+        let parse =
+            |uuid: &[u8]| <[u8; 16]>::try_from(uuid).map_err(|_| "a disk's uuid has 16 bytes");
+        let old_uuid = parse(&replaced.was)?;
+        let uuid = parse(&replaced.disk_uuid)?;
         let name = self.name_of(node);
         let owner = self.members.values().find(|member| member.disk_uuid == Some(uuid));
-        refuse_if(owner.is_some(), || {
-            format!("that disk belongs to {} already", owner.map_or("", |owner| &owner.name))
-        })?;
-        if self.members[&node].disk_uuid != Some(was) {
+        if let Some(owner) = owner {
+            return Err(format!("that disk belongs to {} already", owner.name).into());
+        }
+        if self.members[&node].disk_uuid != Some(old_uuid) {
             let reason =
                 format!("the disk of {name} was replaced by another request in the meantime");
             return Remedy::CheckHistory.refuse(reason);
@@ -115,13 +105,7 @@ impl State {
         self.replace_disk(node, uuid);
         let why = format!("{name} has a new disk; its old disk no longer counts");
         let why = because(&why, &replaced.reason);
-        let about = HistoryDetails {
-            kind: DecisionKind::DiskReplaced,
-            why: &why,
-            node: Some(node),
-            ..Default::default()
-        };
-        self.record(at, HistoryDetails { asked_by: &replaced.asked_by, ..about });
+        self.record(at, DecisionKind::DiskReplaced, Some(node), &replaced.asked_by, &why);
         Ok(())
     }
 
@@ -142,10 +126,7 @@ impl State {
         refuse_if(self.mastership.is_none(), || {
             "the cluster has not had its first election yet: wait until it has a master".into()
         })?;
-        let mut member = get_member(added.member.as_ref().ok_or("no member is named")?)?;
-        for text in [&mut member.name, &mut member.durus, &mut member.peer, &mut member.http] {
-            *text = clip(text);
-        }
+        let member = decode_clipped_member(added.member.as_ref())?;
         let id = member.id;
         let name = member.name.clone();
         refuse_if(id <= self.last_node || id.0 >= NUMBER_MAX, || {
@@ -165,19 +146,11 @@ impl State {
             let same_disk = other.disk_uuid == member.disk_uuid;
             refuse_if(same_disk, || format!("{name} has the disk of {}", other.name))?;
         }
-        let role = member.role.name();
-        let why = format!("{name} joins as a {role}");
-        let why = because(&why, &added.reason);
+        let why = because(&format!("{name} joins as a {}", member.role.name()), &added.reason);
         self.last_node = id;
         self.members.insert(id, member.with_own_configuration());
         self.members_changed = self.applied;
-        let about = HistoryDetails {
-            kind: DecisionKind::MemberAdded,
-            why: &why,
-            node: Some(id),
-            ..Default::default()
-        };
-        self.record(at, HistoryDetails { asked_by: &added.asked_by, ..about });
+        self.record(at, DecisionKind::MemberAdded, Some(id), &added.asked_by, &why);
         Ok(())
     }
 
@@ -187,22 +160,14 @@ impl State {
         self.known(node)?;
         let name = self.name_of(node);
         refuse_if(self.leaving.contains(&node), || format!("{name} is leaving already"))?;
-        let stays = |id: &NodeId| *id != node && !self.leaving.contains(id);
-        let can_lead = self
-            .members
-            .values()
-            .any(|member| stays(&member.id) && member.role == Role::Voter && member.may_be_master);
+        let stays = |id: NodeId| id != node && !self.is_leaving(id);
+        let may_lead = |member: &Member| member.role == Role::Voter && member.may_be_master;
+        let can_lead = self.members().any(|member| stays(member.id) && may_lead(member));
         refuse_if(!can_lead, || format!("without {name} there would be no master"))?;
         self.leaving.insert(node);
         self.members_changed = self.applied;
         let why = because(&format!("{name} leaves the cluster"), &leaves.reason);
-        let about = HistoryDetails {
-            kind: DecisionKind::MemberLeaves,
-            why: &why,
-            node: Some(node),
-            ..Default::default()
-        };
-        self.record(at, HistoryDetails { asked_by: &leaves.asked_by, ..about });
+        self.record(at, DecisionKind::MemberLeaves, Some(node), &leaves.asked_by, &why);
         Ok(())
     }
 
@@ -239,15 +204,17 @@ impl State {
         }
         self.members_changed = self.applied;
         let why = format!("{name} {what}");
-        let about = HistoryDetails {
-            kind: DecisionKind::MemberStep,
-            why: &why,
-            node: Some(node),
-            ..Default::default()
-        };
-        self.record(at, HistoryDetails { asked_by: AUTOMATIC, ..about });
+        self.record(at, DecisionKind::MemberStep, Some(node), AUTOMATIC, &why);
         Ok(())
     }
+}
+
+fn decode_clipped_member(member: Option<&pb::Member>) -> Result<Member, Refusal> {
+    let mut member = get_member(member.ok_or("no member is named")?)?;
+    for text in [&mut member.name, &mut member.durus, &mut member.peer, &mut member.http] {
+        *text = clip(text);
+    }
+    Ok(member)
 }
 
 /// The member's name in the reason of a `MemberLeaves` decision. The state forgets the names of removed members, so

@@ -3,12 +3,11 @@
 use packmaster_proto::control as pb;
 
 use super::DecisionKind;
-use super::apply::{AUTOMATIC, CommandResult, HistoryDetails, NUMBER_MAX, clip, refuse_if};
+use super::apply::{AUTOMATIC, CommandResult, NUMBER_MAX, clip, refuse_if};
 use super::codec::{get_build, get_chain, get_seal};
 use super::refusal::{NO_MASTER, Refusal, Remedy};
-use super::state::{LastPackEnd, OutvotedBuild, Pack, PackToRestart, State, VOTES_MIN};
-use crate::types::bytes_text;
-use crate::types::{Generation, NodeId, PackId, Seq};
+use super::state::{BuiltBase, LastPackEnd, OutvotedBuild, Pack, PackToRestart, State, VOTES_MIN};
+use crate::types::{Generation, NodeId, PackId, Seq, bytes_text};
 
 impl State {
     /// Counts a `PackReady` as a build: before `COMMAND_FORMAT` 2, a node with the agreed base sent no `PackBase`.
@@ -28,16 +27,12 @@ impl State {
         let Some(pack) = self.pack.take() else { return };
         if self.restores.running.take().is_some() {
             let why = "an election cancelled the restore, and nothing was restored";
-            let about =
-                HistoryDetails { kind: DecisionKind::RestoreCancelled, why, ..Default::default() };
-            self.record(at, HistoryDetails { asked_by: &pack.asked_by, ..about });
+            self.record(at, DecisionKind::RestoreCancelled, None, &pack.asked_by, why);
             self.packs_changed = self.applied;
             return;
         }
         let why = format!("an election cancelled the pack to generation {}", pack.generation);
-        let about =
-            HistoryDetails { kind: DecisionKind::PackInterrupted, why: &why, ..Default::default() };
-        self.record(at, HistoryDetails { asked_by: &pack.asked_by, ..about });
+        self.record(at, DecisionKind::PackInterrupted, None, &pack.asked_by, &why);
         self.pack_again = Some(PackToRestart { id: pack.id, asked_by: pack.asked_by });
         self.packs_changed = self.applied;
     }
@@ -49,8 +44,7 @@ impl State {
         }
         let after = start.after;
         let changed = self.packs_changed;
-        let stale = after != changed && !mutant!(LateStartTaken);
-        if stale {
+        if after != changed && !mutant!(LateStartTaken) {
             return Remedy::RequestPackAgain.refuse(format!(
                 "another pack was started, ended or cancelled since this one was asked for (at Raft index {changed}, \
                  known was {after})"
@@ -61,29 +55,18 @@ impl State {
         let follows = generation == current.next();
         refuse_if(!follows, || format!("generation {generation} does not follow {current}"))?;
         // Never store an empty `asked_by`: it would be lost when an election cancels the pack.
-        let asked_by = Some(clip(&start.asked_by)).filter(|by| !by.is_empty());
-        let asked_by = asked_by.unwrap_or(AUTOMATIC.into());
+        let asked_by = clip(or_automatic(&start.asked_by));
         let why = format!("generation {generation} is being built (pack {})", self.applied);
-        let about =
-            HistoryDetails { kind: DecisionKind::PackStart, why: &why, ..Default::default() };
-        self.record(at, HistoryDetails { asked_by: &asked_by, ..about });
+        self.record(at, DecisionKind::PackStart, None, &asked_by, &why);
         self.pack_again = None;
         self.packs_changed = self.applied;
         self.pack = Some(Pack {
             id: PackId(self.applied),
-            builds: Default::default(),
             generation,
             started_epoch: self.epoch,
             started_wall_us: at,
             asked_by,
-            seal: None,
-            base_hash: None,
-            base_len: 0,
-            block_root: None,
-            ready: Default::default(),
-            sealed_wall_us: 0,
-            based_wall_us: 0,
-            readied_wall_us: 0,
+            ..Pack::default()
         });
         Ok(())
     }
@@ -91,18 +74,18 @@ impl State {
     /// The pack in progress, if it has this identity and belongs to the present epoch.
     fn pack_of(&mut self, id: u64, generation: u64) -> Result<&mut Pack, Refusal> {
         let epoch = self.epoch;
-        let identity_kept = !mutant!(PackIdentityNotChecked) && !mutant!(LateSealBuilt);
-        refuse_if(id == 0 && identity_kept, || "the command does not say which pack".into())?;
+        let is_unnamed = id == 0 && !mutant!(PackIdentityNotChecked) && !mutant!(LateSealBuilt);
+        refuse_if(is_unnamed, || "the command does not say which pack".into())?;
         let pack = self.pack.as_mut().filter(|pack| pack.generation.0 == generation);
         let pack =
             pack.ok_or_else(|| format!("no pack to generation {generation} is in progress"))?;
-        let other = pack.id.0 != id && identity_kept;
-        refuse_if(other, || {
+        let is_other_pack =
+            pack.id.0 != id && !mutant!(PackIdentityNotChecked) && !mutant!(LateSealBuilt);
+        refuse_if(is_other_pack, || {
             format!("the command is for pack {id}, but pack {} is in progress", pack.id)
         })?;
         let started = pack.started_epoch;
-        let other = started != epoch && !mutant!(PackSurvivesElection);
-        refuse_if(other, || {
+        refuse_if(started != epoch && !mutant!(PackSurvivesElection), || {
             format!("the pack belongs to epoch {started}, but the epoch is {epoch} now")
         })?;
         Ok(pack)
@@ -135,9 +118,7 @@ impl State {
         pack.seal = Some(seal);
         pack.sealed_wall_us = at;
         self.garbage_permille = garbage_permille.unwrap_or(self.garbage_permille);
-        let about =
-            HistoryDetails { kind: DecisionKind::PackSeal, why: &why, ..Default::default() };
-        self.record(at, HistoryDetails { asked_by: &asked_by, ..about });
+        self.record(at, DecisionKind::PackSeal, None, &asked_by, &why);
         Ok(())
     }
 
@@ -149,40 +130,32 @@ impl State {
         self.known(node)?;
         let pack = self.pack_of(base.pack, base.generation)?;
         refuse_if(pack.seal.is_none(), || "the pack is not sealed".into())?;
-        let known = pack.builds.insert(node, built) == Some(built);
-        refuse_if(known, || format!("node {node} has already reported this base"))?;
-        let first = pack.base_hash.is_none();
-        if first {
-            pack.base_hash = Some(built.base_hash);
-            pack.base_len = built.base_len;
-            pack.block_root = built.block_root;
-            pack.based_wall_us = at;
+        let previous = pack.builds.insert(node, built);
+        refuse_if(previous == Some(built), || {
+            format!("node {node} has already reported this base")
+        })?;
+        if pack.base_hash.is_none() {
+            pack.set_agreed_base(built, at);
             let asked_by = pack.asked_by.clone();
-            let hash = built.base_hash;
-            let len = built.base_len;
-            let why = format!(
-                "{} was the first to build the base {hash} of {len} bytes",
-                self.name_of(node)
-            );
-            let about =
-                HistoryDetails { kind: DecisionKind::PackBase, why: &why, ..Default::default() };
-            self.record(at, HistoryDetails { asked_by: &asked_by, node: Some(node), ..about });
+            let BuiltBase { base_hash, base_len, .. } = built;
+            let name = self.name_of(node);
+            let why =
+                format!("{name} was the first to build the base {base_hash} of {base_len} bytes");
+            self.record(at, DecisionKind::PackBase, Some(node), &asked_by, &why);
         }
         self.count_builds(at);
         Ok(())
     }
 
     /// Replaces the agreed base if another one has more votes and at least `VOTES_MIN`. Nodes without the agreed base
-    /// are no longer `ready`.
+    /// are no longer ready.
     fn count_builds(&mut self, at: u64) {
         let Some(pack) = self.pack.as_mut() else { return };
-        if let Some(base) = pack.outvoting().filter(|_| !mutant!(FirstBaseForGood)) {
-            pack.base_hash = Some(base.base_hash);
-            pack.base_len = base.base_len;
-            pack.block_root = base.block_root;
-            pack.based_wall_us = at;
-            let builds = &pack.builds;
-            pack.ready.retain(|node| builds.get(node) == Some(&base));
+        if let Some(base) = pack.outvoting()
+            && !mutant!(FirstBaseForGood)
+        {
+            pack.set_agreed_base(base, at);
+            pack.ready.retain(|node| pack.builds.get(node) == Some(&base));
         }
         let Some(agreed) = pack.agreed().filter(|agreed| pack.votes(agreed) >= VOTES_MIN) else {
             return;
@@ -195,14 +168,12 @@ impl State {
         let others: Vec<String> = right.iter().map(|(node, _)| self.name_of(*node)).collect();
         for (node, built) in wrong {
             let base_hash = built.base_hash;
-            let odd = OutvotedBuild { generation, base_hash, wall_us: at };
-            let known = self.odd_builds.get(&node);
-            if known
-                .is_some_and(|known| (known.generation, known.base_hash) == (generation, base_hash))
-            {
+            let is_same =
+                |odd: &OutvotedBuild| odd.generation == generation && odd.base_hash == base_hash;
+            if self.odd_builds.get(&node).is_some_and(is_same) {
                 continue;
             }
-            self.odd_builds.insert(node, odd);
+            self.odd_builds.insert(node, OutvotedBuild { generation, base_hash, wall_us: at });
             let why = format!(
                 "{} built base {base_hash}, but {} built {}: the disk or memory of {0} is probably faulty; check or \
                  replace it",
@@ -210,12 +181,7 @@ impl State {
                 others.join(" and "),
                 agreed.base_hash,
             );
-            let about = HistoryDetails {
-                kind: DecisionKind::PackBaseOutvoted,
-                why: &why,
-                ..Default::default()
-            };
-            self.record(at, HistoryDetails { asked_by: &asked_by, node: Some(node), ..about });
+            self.record(at, DecisionKind::PackBaseOutvoted, Some(node), &asked_by, &why);
         }
     }
 
@@ -230,7 +196,8 @@ impl State {
         refuse_if(!right, || {
             format!("node {node} has base {has}, but {} is agreed", agreed.base_hash)
         })?;
-        refuse_if(!pack.ready.insert(node), || format!("node {node} is already ready"))?;
+        refuse_if(pack.ready.contains(&node), || format!("node {node} is already ready"))?;
+        pack.ready.insert(node);
         pack.readied_wall_us = at;
         Ok(())
     }
@@ -238,14 +205,12 @@ impl State {
     pub(super) fn on_pack_cancel(&mut self, at: u64, cancel: &pb::PackCancel) -> CommandResult {
         let id = PackId(cancel.pack);
         refuse_if(id == PackId(0), || "the command does not say which pack".into())?;
-        let present = self.cancellable();
-        // This includes a cancelled pack that is due to start again.
         let next = self.generation().map(|record| record.number.next().0);
+        // This includes a cancelled pack that is due to start again.
+        let present = if next == Some(cancel.generation) { self.cancellable() } else { None };
         let present = present
-            .filter(|_| next == Some(cancel.generation))
             .ok_or_else(|| format!("no pack to generation {} is in progress", cancel.generation))?;
-        let other = present != id && !mutant!(LateCancelTaken);
-        if other {
+        if present != id && !mutant!(LateCancelTaken) {
             return Remedy::CancelPackAgain.refuse(format!(
                 "the request was to cancel pack {id}, but pack {present} is in progress now"
             ));
@@ -254,22 +219,23 @@ impl State {
         self.pack_again = None;
         self.packs_changed = self.applied;
         self.rested = LastPackEnd { since_wall_us: at, failed: true };
-        let asked_by = cancel.asked_by.as_str();
-        let asked_by = if asked_by.is_empty() { AUTOMATIC } else { asked_by };
+
         let why = format!("{} (pack {present})", cancel.why);
         let restore = self.restores.running.take();
         let kind = restore.map_or(DecisionKind::PackCancel, |_| DecisionKind::RestoreCancelled);
-        let about = HistoryDetails { kind, why: &why, ..Default::default() };
-        self.record(at, HistoryDetails { asked_by, ..about });
+        self.record(at, kind, None, or_automatic(&cancel.asked_by), &why);
         Ok(())
     }
+}
+
+fn or_automatic(asked_by: &str) -> &str {
+    if asked_by.is_empty() { AUTOMATIC } else { asked_by }
 }
 
 /// Summarizes a finished pack, for example ": mark 1.2 s, build 8.0 s, switch 0.1 s; 300.0 MiB became 150.0 MiB".
 /// The times come from the proposers' clocks.
 pub(super) fn how_it_went(pack: &Pack, at: u64) -> String {
     let seconds = |from: u64, to: u64| to.saturating_sub(from) as f64 / 1e6;
-
     let readied = pack.readied_wall_us;
     let times = format!(
         ": mark {:.1} s, build {:.1} s, switch {:.1} s",

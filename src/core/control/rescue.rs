@@ -14,8 +14,8 @@ use packmaster_proto::control::{Command, Rescue};
 use prost::Message;
 
 use super::DecisionKind;
-use super::apply::{HistoryDetails, clip};
-use super::codec::{InvalidField, get_member};
+use super::apply::clip;
+use super::codec::{InvalidField, decode_uuid, get_member};
 use super::state::{GenerationRecord, Mastership, Member, Role, State};
 use crate::replication::wire::{Position, put_position};
 use crate::types::{BootId, Epoch, NodeId, Oid};
@@ -62,12 +62,9 @@ impl State {
         generation: GenerationRecord,
         (index, wall_us): (u64, u64),
     ) -> Result<State, InvalidField> {
-        let id: [u8; 16] =
-            rescue.id[..].try_into().map_err(|_| InvalidField::DiskUuid(rescue.id.len()))?;
-        let own = self
-            .members
-            .get_mut(&node)
-            .ok_or(InvalidField::Absurd("this node is not among the members"))?;
+        let id = decode_uuid(&rescue.id)?;
+        let own = self.members.get_mut(&node);
+        let own = own.ok_or(InvalidField::Absurd("this node is not among the members"))?;
         own.role = Role::Voter;
         own.may_be_master = true;
         for member in self.members.values_mut() {
@@ -110,13 +107,7 @@ impl State {
         self.rescues.push(id);
         self.applied = index;
         self.members_changed = index;
-        let about = HistoryDetails {
-            kind: DecisionKind::Rescue,
-            why: &rescue.why,
-            node: Some(node),
-            ..HistoryDetails::default()
-        };
-        self.record(wall_us, HistoryDetails { asked_by: &rescue.asked_by, ..about });
+        self.record(wall_us, DecisionKind::Rescue, Some(node), &rescue.asked_by, &rescue.why);
         Ok(self)
     }
 

@@ -8,7 +8,7 @@
 use packmaster_proto::control as pb;
 
 use super::DecisionKind;
-use super::apply::{CommandResult, HistoryDetails, NUMBER_MAX, clip, refuse_if};
+use super::apply::{CommandResult, NUMBER_MAX, clip, refuse_if};
 use super::codec::get_chain;
 use super::state::{GENERATIONS_MAX, State};
 use crate::types::{Generation, Seq};
@@ -44,9 +44,8 @@ impl State {
         at: u64,
         restore: &pb::RestoreStart,
     ) -> CommandResult {
-        let (Some(start), Some(source)) = (&restore.start, &restore.source) else {
-            return Err("the restore does not say what to restore".into());
-        };
+        let start_and_source = restore.start.as_ref().zip(restore.source.as_ref());
+        let (start, source) = start_and_source.ok_or("the restore does not say what to restore")?;
         if source.generation != 0 {
             get_chain("the chain of the state", &source.chain)?;
             let base_hash = get_chain("the base hash of the state", &source.base_hash)?;
@@ -82,15 +81,7 @@ impl State {
         let why = format!(
             "the present state is {what}; to take this back: packmaster ctl restore --at-seq {floor}"
         );
-        self.record(
-            at,
-            HistoryDetails {
-                kind: DecisionKind::Restore,
-                why: &why,
-                asked_by,
-                ..Default::default()
-            },
-        );
+        self.record(at, DecisionKind::Restore, None, asked_by, &why);
         if restore.reuses_oids && !mutant!(ReusedOidsStayConnected) {
             self.restores.reused_in = restore.generation;
             self.forget_proxies();

@@ -53,8 +53,7 @@ pub enum SettingValueType {
 }
 
 impl SettingValueType {
-    /// The values that are allowed, for an error message.
-    fn values(&self) -> String {
+    fn allowed_values(&self) -> String {
         match self {
             SettingValueType::Number { min, max } => format!("a number from {min} to {max}"),
             SettingValueType::Bytes => "a number of bytes, such as 500MB or 20GiB".into(),
@@ -83,7 +82,6 @@ pub struct SettingDefinition {
     /// member would refuse its name while the others apply it.
     pub level: u32,
     pub kind: SettingValueType,
-    /// Unit of the value.
     pub unit: &'static str,
     /// In the form that `check` returns, so sizes are in bytes. `keep.generations` has none: its default is in each
     /// node's configuration. That of `pack.on_low_space` depends on the cluster (`low_space_default`).
@@ -189,7 +187,7 @@ settings! {
 }
 
 impl Settings {
-    /// As the cluster has agreed on them.
+    /// The settings that the cluster has agreed on.
     pub fn of(state: &State) -> Settings {
         Settings::from_texts(&state.settings)
     }
@@ -207,7 +205,6 @@ pub(crate) fn packs_on_low_space(texts: &BTreeMap<String, String>, is_on_by_defa
 }
 
 impl State {
-    /// Whether the setting `pack.on_low_space` is on.
     pub(crate) fn packs_on_low_space(&self) -> bool {
         packs_on_low_space(&self.settings, self.packs_on_low_space_by_default)
     }
@@ -234,11 +231,10 @@ impl SettingLookup<'_> {
 
     /// A number, bytes or seconds; 0 without a value.
     fn number(self) -> u64 {
-        let Some(SettingValue::Number(number) | SettingValue::Duration(number)) = self.value()
-        else {
-            return 0;
-        };
-        number
+        match self.value() {
+            Some(SettingValue::Number(number) | SettingValue::Duration(number)) => number,
+            _ => 0,
+        }
     }
 
     fn word(self) -> &'static str {
@@ -265,19 +261,19 @@ pub(super) fn definition(name: &str) -> Option<&'static SettingDefinition> {
 /// Why a setting's name or new value is refused.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SettingError {
-    #[error("unknown setting {0:?}; the settings are {names}", names = names())]
+    #[error("unknown setting {0:?}; the settings are {names}", names = all_setting_names())]
     Unknown(String),
-    #[error("{name} cannot be {value:?}: the value must be {wanted}, or {DEFAULT:?}", wanted = kind.values())]
+    #[error("{name} cannot be {value:?}: the value must be {wanted}, or {DEFAULT:?}", wanted = kind.allowed_values())]
     Value { name: &'static str, value: String, kind: SettingValueType },
     /// The error does not include the value, which may contain a secret.
-    #[error("{name} must be {wanted}, or {DEFAULT:?}", wanted = kind.values())]
+    #[error("{name} must be {wanted}, or {DEFAULT:?}", wanted = kind.allowed_values())]
     Secret { name: &'static str, kind: SettingValueType },
-    #[error("{name}: {}", ambiguity(why))]
+    #[error("{name}: {}", ambiguous_duration_text(why))]
     Ambiguous { name: &'static str, why: ParseError },
 }
 
 /// Settings are whole seconds, so milliseconds are not suggested.
-fn ambiguity(why: &ParseError) -> String {
+fn ambiguous_duration_text(why: &ParseError) -> String {
     match why {
         ParseError::NoUnit(number) => {
             format!("the unit is missing: write {number}s, {number}min or {number}h")
@@ -286,7 +282,7 @@ fn ambiguity(why: &ParseError) -> String {
     }
 }
 
-fn names() -> String {
+fn all_setting_names() -> String {
     TABLE.map(|definition| definition.name).join(", ")
 }
 
@@ -318,7 +314,6 @@ pub fn check(name: &str, value: &str) -> Result<Option<String>, SettingError> {
     Ok(Some(parsed?.text()))
 }
 
-/// The parsed value of a setting.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum SettingValue {
     Number(u64),

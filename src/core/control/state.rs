@@ -7,6 +7,7 @@ use packmaster_proto::replication;
 use serde::{Deserialize, Serialize};
 
 use super::DecisionKind;
+use crate::replication::quorum::Durability;
 use crate::types::{BlockRoot, BootId, Chain, Epoch, Generation, NodeId, Oid, PackId, Seq};
 
 /// Number of decisions in the history.
@@ -159,7 +160,7 @@ impl GenerationRecord {
 }
 
 /// The pack in progress.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Pack {
     /// The identity that all commands and messages about this pack must name.
     pub id: PackId,
@@ -198,20 +199,27 @@ pub struct BuiltBase {
 }
 
 /// This many equal bases replace the agreed base, if fewer nodes have that. A single broken disk or memory cannot do
-/// so: it has one vote, and no other node builds the same wrong bytes. Two are enough even with five voters. `ready`
-/// must contain a majority with the agreed base before the generation can be elected, so waiting for three would let
-/// one faulty node block two correct nodes.
+/// so: it has one vote, and no other node builds the same wrong bytes. Two are enough even with five voters.
+/// `ready_nodes` must contain a majority with the agreed base before the generation can be elected, so waiting for
+/// three would let one faulty node block two correct nodes.
 pub const VOTES_MIN: usize = 2;
 
 impl Pack {
-    /// The base that is agreed so far.
     pub fn agreed(&self) -> Option<BuiltBase> {
-        let base_len = self.base_len;
-        let block_root = self.block_root;
-        self.base_hash.map(|base_hash| BuiltBase { base_hash, block_root, base_len })
+        Some(BuiltBase {
+            base_hash: self.base_hash?,
+            block_root: self.block_root,
+            base_len: self.base_len,
+        })
     }
 
-    /// How many nodes have built this base.
+    pub(super) fn set_agreed_base(&mut self, base: BuiltBase, wall_us: u64) {
+        self.base_hash = Some(base.base_hash);
+        self.base_len = base.base_len;
+        self.block_root = base.block_root;
+        self.based_wall_us = wall_us;
+    }
+
     pub fn votes(&self, base: &BuiltBase) -> usize {
         self.builds.values().filter(|built| *built == base).count()
     }
@@ -224,10 +232,9 @@ impl Pack {
 
     /// Whether the node's base differs from an agreed base that at least `VOTES_MIN` nodes have built.
     pub fn is_outvoted(&self, node: NodeId) -> bool {
-        let (Some(built), Some(agreed)) = (self.builds.get(&node), self.agreed()) else {
-            return false;
-        };
-        *built != agreed && self.votes(&agreed) >= VOTES_MIN
+        let Some(agreed) = self.agreed() else { return false };
+        self.builds.get(&node).is_some_and(|built| *built != agreed)
+            && self.votes(&agreed) >= VOTES_MIN
     }
 
     /// The base that must replace the agreed base: at least `VOTES_MIN` nodes have built it, and it has more votes
@@ -244,7 +251,6 @@ impl Pack {
 /// A pack that an election cancelled, and that starts again automatically.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PackToRestart {
-    /// Identity of the cancelled pack.
     pub id: PackId,
     pub asked_by: String,
 }
@@ -302,7 +308,6 @@ pub struct HistoryEntry {
 }
 
 impl HistoryEntry {
-    /// What the decision is about.
     pub fn kind(&self) -> DecisionKind {
         DecisionKind::of(&self.what)
     }
@@ -374,18 +379,15 @@ pub struct State {
     pub(super) packs_changed: u64,
     pub(super) pause_changed: u64,
     pub(super) settings_changed: BTreeMap<String, u64>,
-    /// Nodes whose newest base was outvoted.
     pub(super) odd_builds: BTreeMap<NodeId, OutvotedBuild>,
     pub(super) rested: LastPackEnd,
     pub(super) garbage_permille: u64,
     /// Epochs in which durability was `local` at some time, with their masters. The oldest are forgotten.
     pub(super) alone: BTreeMap<Epoch, NodeId>,
     pub(super) losses: VecDeque<LostTail>,
-    /// Total number of lost transactions.
     pub(super) lost_transactions: u64,
     /// Members whose votes and acknowledgements count in Raft. The others only learn.
     pub(super) raft_voters: BTreeSet<NodeId>,
-    /// Members that are to leave the cluster.
     pub(super) leaving: BTreeSet<NodeId>,
     /// The greatest id that was ever given to a member. No id is given twice.
     pub(super) last_node: NodeId,
@@ -403,7 +405,6 @@ pub struct State {
     pub(super) packs_on_low_space_by_default: bool,
     /// The highest level of a command in the log (see `levels`).
     pub(super) command_level: u32,
-    /// Raft index of the last command.
     pub(super) applied: u64,
 }
 
@@ -452,8 +453,8 @@ impl State {
 
     /// The master of the present epoch; None while it is fenced.
     pub fn master(&self) -> Option<(NodeId, BootId)> {
-        let elected = self.mastership.as_ref().filter(|_| self.fencing.is_none());
-        elected.map(|mastership| (mastership.master, mastership.boot))
+        let elected = self.mastership.as_ref()?;
+        self.fencing.is_none().then_some((elected.master, elected.boot))
     }
 
     /// Whether the present epoch's master serves clients.
@@ -474,11 +475,10 @@ impl State {
     /// The settled data voters, ascending: a majority of them has every commit. Before the first election, all members
     /// with the role voter.
     pub fn voters(&self) -> Vec<NodeId> {
-        let configured = || {
-            let voters = self.members.values().filter(|member| member.role == Role::Voter);
-            voters.map(|member| member.id).collect()
-        };
-        self.mastership.as_ref().map_or_else(configured, |_| self.settled_voters.clone())
+        if self.mastership.is_some() {
+            return self.settled_voters.clone();
+        }
+        self.members().filter(|member| member.role == Role::Voter).map(|member| member.id).collect()
     }
 
     /// Whether this member votes in Raft only, and has no data.
@@ -494,7 +494,7 @@ impl State {
     /// Whether half of the data voters may continue without the others. Durability `all` forbids that.
     pub fn may_shrink(&self) -> bool {
         self.raft_voters.iter().any(|id| self.is_witness(*id))
-            && self.setting(super::settings::DURABILITY) != Some("all")
+            && self.setting(super::settings::DURABILITY) != Some(Durability::All.name())
     }
 
     /// The current generation; None before the first election.
