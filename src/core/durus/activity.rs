@@ -105,8 +105,13 @@ impl ActivityCounters {
         self.loads.add(oids.iter().copied());
     }
 
-    pub(super) fn on_told(&mut self, conn: ConnId, told: &RoaringTreemap, cached: &RoaringTreemap) {
-        let changed: Vec<Oid> = (told & cached).iter().take(OIDS_MAX).map(Oid).collect();
+    pub(super) fn on_told(
+        &mut self,
+        conn: ConnId,
+        invalid: &RoaringTreemap,
+        cached: &RoaringTreemap,
+    ) {
+        let changed: Vec<Oid> = (invalid & cached).iter().take(OIDS_MAX).map(Oid).collect();
         let client = self.client(conn);
         if take(&mut client.is_refused) {
             self.conflicts.add(changed)
@@ -146,7 +151,6 @@ struct LatencyWindow {
     commits: u64,
 }
 
-/// The recent latency of commits.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct RecentCommitLatency {
     present: LatencyWindow,
@@ -160,10 +164,8 @@ impl RecentCommitLatency {
 
     fn add_many(&mut self, commits: u32, sum_us: u64, now: Now) {
         if self.present.commits == 0 || now.since_ms(self.present.first) >= LATENCY_WINDOW_MS {
-            self.before = std::mem::replace(
-                &mut self.present,
-                LatencyWindow { first: now, ..LatencyWindow::default() },
-            );
+            self.before = self.present;
+            self.present = LatencyWindow { first: now, ..LatencyWindow::default() };
         }
         self.present.last = now;
         self.present.sum_us = self.present.sum_us.saturating_add(sum_us);
@@ -211,7 +213,6 @@ impl Sessions {
         recent.fold((0, 0), |sum, period| (sum.0 + period.commits, sum.1 + period.conflicts))
     }
 
-    /// Begins to count.
     pub fn begin_count(&mut self) {
         self.activity.get_or_insert_default();
     }

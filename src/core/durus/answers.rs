@@ -26,10 +26,10 @@ impl Sessions {
         out: &mut Vec<SessionAction>,
     ) {
         match answer {
-            MasterAnswer::Synced(_) if mutant!(SyncNotAwaited) => {
-                self.synced(id, Seq(0), now, view, out);
+            MasterAnswer::Synced(seq) => {
+                let seq = if !mutant!(SyncNotAwaited) { *seq } else { Seq(0) };
+                self.synced(id, seq, now, view, out);
             }
-            MasterAnswer::Synced(seq) => self.synced(id, *seq, now, view, out),
             MasterAnswer::Committed(seq) => self.committed(id, *seq, now, view, out),
             MasterAnswer::Conflict { dead, changed_by, .. } => {
                 self.conflict(id, dead, *changed_by, now, view, out);
@@ -122,25 +122,22 @@ impl Sessions {
     /// Continues sessions that waited for transactions that are now visible on this node.
     pub fn wake(&mut self, now: Now, view: &dyn CommittedStateView, out: &mut Vec<SessionAction>) {
         self.resume_delayed_syncs(now, out);
-        let shown = view.applied();
-        while let Some((seq, conn)) = self.visible.first().copied() {
-            if seq > shown {
-                break;
-            }
+        let applied = view.applied();
+        while let Some(&(seq, conn)) = self.visible.first()
+            && seq <= applied
+        {
             self.visible.pop_first();
             self.shown(conn, now, view, out);
         }
-        let told = shown.min(view.acknowledged());
-        while let Some((seq, conn)) = self.settling.first().copied() {
-            if seq > told {
-                break;
-            }
+        let acknowledged = applied.min(view.acknowledged());
+        while let Some(&(seq, conn)) = self.settling.first()
+            && seq <= acknowledged
+        {
             self.settling.pop_first();
             self.shown(conn, now, view, out);
         }
     }
 
-    /// Continues a session once the transaction that it waited for is visible.
     fn shown(
         &mut self,
         conn: ConnId,
@@ -249,14 +246,10 @@ impl Sessions {
         }
         commit.said = true;
         // If this node has already seen the commit in its own file, it uses the seq that it saw there.
-        let seq = match commit.seq {
-            Some(shown) => {
-                self.settling.remove(&(shown, conn));
-                shown
-            }
-            None => seq,
-        };
-        commit.seq = Some(seq);
+        if let Some(seen_seq) = commit.seq {
+            self.settling.remove(&(seen_seq, conn));
+        }
+        let seq = *commit.seq.get_or_insert(seq);
         self.visible.insert((seq, conn));
         self.wake(now, view, out);
     }
@@ -283,15 +276,27 @@ impl Sessions {
         session.retry_after = session.retry_after.max(changed_by);
         session.on_conflict(now);
         session.invalid.add(dead);
-        session.pool.refused(&commit.records);
         if let Some(activity) = &mut self.activity {
             activity.on_refused(conn);
         }
         self.outcomes.at(now).conflicts += 1;
+        self.answer_refused_commit(conn, commit, now, view, out);
+    }
+
+    pub(super) fn answer_refused_commit(
+        &mut self,
+        conn: ConnId,
+        commit: CommitInFlight,
+        now: Now,
+        view: &dyn CommittedStateView,
+        out: &mut Vec<SessionAction>,
+    ) {
+        let session = self.sessions.get_mut(&conn).expect("a commit has a session");
+        session.pool.refused(&commit.records);
         self.settle(conn, commit, wire::INVALID, now, out);
         self.close_if_revoked(conn, out);
         self.resume_delayed_syncs(now, out);
-        self.continue_session(conn, Ok(()), now, view, out);
+        self.run(conn, now, view, out);
     }
 
     /// Handles the answer that others have committed since a commit's base: sends the commit again with the objects
@@ -302,7 +307,6 @@ impl Sessions {
         }
     }
 
-    /// Handles the answer to NewOids.
     pub fn oids(
         &mut self,
         id: u64,
@@ -313,11 +317,8 @@ impl Sessions {
     ) {
         let Some(conn) = self.requests.get(&id).copied() else { return };
         let session = self.sessions.get_mut(&conn).expect("each request has a session");
-        let Some(WaitState::NewOids { count, .. }) =
-            session.waiting.take_if(|waiting| matches!(waiting, WaitState::NewOids { .. }))
-        else {
-            return;
-        };
+        let Some(WaitState::NewOids { count, .. }) = session.waiting else { return };
+        session.waiting = None;
         self.requests.remove(&id);
         session.restart_clock(now);
         let done = if oids.len() == count as usize {

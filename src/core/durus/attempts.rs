@@ -47,7 +47,6 @@ const OBJECTS_BYTES_MAX: usize = 1 << 20;
 /// The recent transaction attempts of one session. They show whether its client starves and needs a turn.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct StarvationTracker {
-    /// The client has begun a commit at some time.
     writes: bool,
     is_large: bool,
     /// How long the next turn lasts, if that is longer than `RESERVATION_MS`.
@@ -77,7 +76,6 @@ struct FailureStreak {
     failures: u32,
     first: Now,
     last: Now,
-    /// Syncs since the last failure.
     syncs: u32,
     /// Objects that others have changed, and that the client will load again.
     contested: RoaringTreemap,
@@ -90,12 +88,9 @@ struct FailureStreak {
 impl StarvationTracker {
     /// Whether the next attempt needs a turn.
     pub fn is_starving(&self) -> bool {
-        if mutant!(StarvingNotReserved) {
-            return false;
-        }
         let FailureStreak { failures, first, last, .. } = self.streak;
-        failures >= FAILURES_MAX
-            || failures > 0 && (self.is_large || last.since_ms(first) >= STARVING_MS)
+        let is_costly = self.is_large || last.since_ms(first) >= STARVING_MS;
+        (failures >= FAILURES_MAX || failures > 0 && is_costly) && !mutant!(StarvingNotReserved)
     }
 
     /// The time of the first failure in the streak. None if the client does not starve, has begun no attempt within
@@ -107,10 +102,11 @@ impl StarvationTracker {
 
     /// How long the turn must last.
     pub fn hold_ms(&self) -> u64 {
-        if mutant!(ReservationNeverGrows) {
-            return RESERVATION_MS;
+        if !mutant!(ReservationNeverGrows) {
+            self.hold_ms.max(RESERVATION_MS)
+        } else {
+            RESERVATION_MS
         }
-        self.hold_ms.max(RESERVATION_MS)
     }
 
     /// The objects that others must not change during the attempt; None: all. `touched`: what the client may have read.
@@ -166,10 +162,10 @@ impl StarvationTracker {
     }
 
     /// Records that the client was told of changes, at a sync or in the answer to `C`.
-    pub fn on_told(&mut self, told: &RoaringTreemap, touched: &RoaringTreemap, commits: bool) {
-        if (commits || self.streak.failures > 0) && !told.is_disjoint(touched) {
+    pub fn on_told(&mut self, invalid: &RoaringTreemap, touched: &RoaringTreemap, commits: bool) {
+        if (commits || self.streak.failures > 0) && !invalid.is_disjoint(touched) {
             self.present.is_outdated = commits;
-            self.streak.contested |= told & touched;
+            self.streak.contested |= invalid & touched;
             self.bound_contested();
         }
     }

@@ -110,6 +110,10 @@ pub enum CloseReason {
 }
 
 impl CloseReason {
+    pub(super) fn exceeded(name: &'static str, limit: u64, what: String) -> CloseReason {
+        CloseReason::Limit { name, limit, what }
+    }
+
     /// The key of the limit that was exceeded, if this is the reason.
     pub fn limit(&self) -> Option<&'static str> {
         match self {

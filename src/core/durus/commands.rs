@@ -6,15 +6,17 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 
 use super::close::CloseReason;
+use super::no_space::CAUSE_MARKER;
 use super::node::{CommittedStateView, SessionAction, UncommittedTail};
 use super::requests::{ForwardedCommit, RequestToMaster};
 use super::session::{
     CommandAwaitingSeq, CommandToRepeat, CommitInFlight, WaitState, WorkBudgetUsed,
 };
-use super::sessions::{CommittedSeqWaiter, Sessions};
+use super::sessions::{CommittedSeqWaiter, Sessions, open_session};
 use super::snapshots::Snapshot;
+use super::waiting_notice::is_thread_marker;
 use super::wire::{self, Command};
-use crate::milestones::{self, ConflictCause, Milestone};
+use crate::milestones::{self, ConflictCause, DurusCommandKind, Milestone};
 use crate::types::{CommitId, ConnId, Now, Oid};
 use crate::work;
 
@@ -36,7 +38,7 @@ impl Sessions {
         view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) {
-        let Some(session) = self.sessions.get_mut(&conn).filter(|session| !session.closed) else {
+        let Some(session) = open_session(&mut self.sessions, conn) else {
             return;
         };
         work::copied(bytes.len());
@@ -52,11 +54,9 @@ impl Sessions {
         let ahead = session.buffer.len() as u64;
         let waits = session.waiting.is_some() && !session.is_put_off();
         if waits && ahead > self.limits.input_buffered_bytes_max {
-            let reason = CloseReason::Limit {
-                name: "input_buffered_bytes_max",
-                limit: self.limits.input_buffered_bytes_max,
-                what: format!("{ahead} bytes sent ahead"),
-            };
+            let what = format!("{ahead} bytes sent ahead");
+            let limit = self.limits.input_buffered_bytes_max;
+            let reason = CloseReason::exceeded("input_buffered_bytes_max", limit, what);
             return self.close(conn, reason, out);
         }
         if let Err(reason) = session.check_held(0, &self.limits) {
@@ -86,9 +86,8 @@ impl Sessions {
         self.end_if_finished(conn, out);
     }
 
-    /// Ends the session's present share of work.
     fn end_share(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
-        let Some(session) = self.sessions.get_mut(&conn).filter(|session| !session.closed) else {
+        let Some(session) = open_session(&mut self.sessions, conn) else {
             return;
         };
         session.spent = WorkBudgetUsed::default();
@@ -125,11 +124,10 @@ impl Sessions {
         view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) -> Result<bool, CloseReason> {
-        let session = self.sessions.get_mut(&conn);
-        let Some(session) = session.filter(|session| !session.closed && session.waiting.is_none())
-        else {
+        let Some(session) = open_session(&mut self.sessions, conn) else { return Ok(false) };
+        if session.waiting.is_some() {
             return Ok(false);
-        };
+        }
         if let Some((command, since)) = session.timed.take() {
             milestones::reach(Milestone::Answered(command, since));
         }
@@ -155,11 +153,9 @@ impl Sessions {
                 session.spent.commands += 1;
                 session.arriving = (now, session.buffer.len() as u64);
                 session.timed = match &command {
-                    Command::Load(_) => Some((milestones::DurusCommandKind::Load(1), now)),
-                    Command::Bulk(oids) => {
-                        Some((milestones::DurusCommandKind::Load(oids.len()), now))
-                    }
-                    Command::Sync => Some((milestones::DurusCommandKind::Sync, now)),
+                    Command::Load(_) => Some((DurusCommandKind::Load(1), now)),
+                    Command::Bulk(oids) => Some((DurusCommandKind::Load(oids.len()), now)),
+                    Command::Sync => Some((DurusCommandKind::Sync, now)),
                     _ => None,
                 };
                 self.execute(conn, command, now, view, out).map(|()| true)
@@ -193,8 +189,10 @@ impl Sessions {
             }
             Command::NewOids(0) => {}
             Command::NewOids(count) => self.ask_oids(conn, count.into(), now, out)?,
-            Command::Load(oid) if self.answer_cause(conn, oid, out) => {}
-            Command::Load(oid) if self.answer_thread_marker(conn, oid, out) => {}
+            Command::Load(CAUSE_MARKER) => self.answer_cause(conn, out),
+            Command::Load(oid) if is_thread_marker(oid) => {
+                self.answer_thread_marker(conn, oid, out)
+            }
             Command::Load(oid) => self.read(conn, CommandAwaitingSeq::Load(oid), now, view, out)?,
             Command::Bulk(oids) => {
                 self.read(conn, CommandAwaitingSeq::Bulk(oids), now, view, out)?
@@ -202,8 +200,7 @@ impl Sessions {
             Command::Sync => self.on_sync(conn, now, view, out)?,
             Command::Commit => self.on_commit(conn, now, view, out)?,
             Command::Pack => {
-                let id = self.new_id();
-                out.push(SessionAction::Ask { id, ask: RequestToMaster::Pack });
+                self.notify_master(RequestToMaster::Pack, out);
                 let session = self.sessions.get_mut(&conn).expect("an open session");
                 session.send(conn, Bytes::from_static(&[wire::OKAY]), out);
             }
@@ -261,11 +258,11 @@ impl Sessions {
         view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) -> Result<(), CloseReason> {
-        let shown = view.applied();
-        let told = self.log.last();
+        let visible = view.applied();
+        let last = self.log.last();
         assert!(
-            shown == told,
-            "the node shows {shown}, but the sessions know changes up to {told}"
+            visible == last,
+            "the node shows {visible}, but the sessions know changes up to {last}"
         );
         let session = self.sessions.get_mut(&conn).expect("an open session");
         session.restart_clock(now);
@@ -280,8 +277,8 @@ impl Sessions {
             }
             CommandAwaitingSeq::FirstRoot => {
                 // The client has read nothing yet, so it need not be told of any change up to now.
-                session.invalid.start_at(told);
-                session.snapshot = Some(Snapshot { seq: told, taken: now });
+                session.invalid.start_at(last);
+                session.snapshot = Some(Snapshot { seq: last, taken: now });
                 self.load(conn, Cow::Borrowed(&[Oid::ROOT]), now, view, out)?;
             }
             CommandAwaitingSeq::Bulk(oids) => self.load(conn, Cow::Owned(oids), now, view, out)?,
@@ -314,7 +311,7 @@ impl Sessions {
         out: &mut Vec<SessionAction>,
     ) {
         let Some(conn) = self.sharing.pop_front() else { return };
-        let Some(session) = self.sessions.get_mut(&conn).filter(|session| !session.closed) else {
+        let Some(session) = open_session(&mut self.sessions, conn) else {
             return;
         };
         session.queued = false;
@@ -334,7 +331,8 @@ impl Sessions {
         }
     }
 
-    /// Like `prefetched`, when no session may continue now. The session asks for the objects again in its next share.
+    /// Like `on_prefetched`, when no session may continue now. The session asks for the objects again in its next
+    /// share.
     pub fn prefetched_for_later(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
         if self.has_prefetched(conn) {
             self.end_share(conn, out);
@@ -343,7 +341,7 @@ impl Sessions {
 
     /// Lets the session wait for its next share instead of the disk. False if the session is gone.
     fn has_prefetched(&mut self, conn: ConnId) -> bool {
-        let Some(session) = self.sessions.get_mut(&conn).filter(|session| !session.closed) else {
+        let Some(session) = open_session(&mut self.sessions, conn) else {
             return false;
         };
         session.waiting = match session.waiting.take() {
@@ -413,7 +411,6 @@ impl Sessions {
         }
     }
 
-    /// Whether a session waits for a repair.
     pub fn waits_for_repair(&self) -> bool {
         !self.damaged.is_empty()
     }
@@ -428,27 +425,32 @@ impl Sessions {
         let session = self.sessions.get_mut(&conn).expect("an open session");
         if session.pool.len() + u64::from(count) > self.limits.unused_oids_max {
             let Some(oids) = session.pool.take_forgotten(count) else {
-                return Err(CloseReason::Limit {
-                    name: "unused_oids_max",
-                    limit: self.limits.unused_oids_max,
-                    what: format!(
-                        "{count} more oids requested while {} are unused",
-                        session.pool.len()
-                    ),
-                });
+                let unused = session.pool.len();
+                let what = format!("{count} more oids requested while {unused} are unused");
+                let limit = self.limits.unused_oids_max;
+                return Err(CloseReason::exceeded("unused_oids_max", limit, what));
             };
             session.send(conn, wire::new_oids(&oids), out);
             return Ok(());
         }
         session.held_oids = true;
         let id = self.new_id();
+        self.send_oid_request(conn, id, count, now, out);
+        Ok(())
+    }
+
+    pub(super) fn send_oid_request(
+        &mut self,
+        conn: ConnId,
+        id: u64,
+        count: u32,
+        now: Now,
+        out: &mut Vec<SessionAction>,
+    ) {
         self.requests.insert(id, conn);
         self.wait(conn, WaitState::NewOids { id, count }, now);
-        out.push(SessionAction::Ask {
-            id,
-            ask: RequestToMaster::NewOids { session: conn.0, count },
-        });
-        Ok(())
+        let ask = RequestToMaster::NewOids { session: conn.0, count };
+        out.push(SessionAction::Ask { id, ask });
     }
 
     /// Takes the data after `C`. Without data, the client has aborted the commit.
@@ -463,7 +465,7 @@ impl Sessions {
         let session = self.sessions.get_mut(&conn).expect("an open session");
         let base = session.commit_base.take().expect("C was answered");
         let ahead = session.commit_ahead.take();
-        let base = if mutant!(BaseMoved) { self.log.last() } else { base };
+        let base = if !mutant!(BaseMoved) { base } else { self.log.last() };
         session.contention.on_data(now.since_ms(session.commit_told), view.is_only_node());
         let touches = std::mem::take(&mut session.ahead_touches);
         if data.is_empty() {
@@ -472,7 +474,7 @@ impl Sessions {
             }
             // The client may have aborted because of uncommitted changes that it was told of. It would load the old
             // state of these objects again, so its next sync waits until the changes are visible.
-            if let Some((_, seq)) = ahead.filter(|_| touches) {
+            if touches && let Some((_, seq)) = ahead {
                 session.retry_after = session.retry_after.max(seq);
             }
             session.on_conflict(now);
@@ -485,14 +487,12 @@ impl Sessions {
         let records = Arc::new(wire::split_records(&data, &self.limits)?);
         let bytes = data.len() as u64;
         if self.commit_bytes + bytes > self.limits.commits_waiting_bytes_max {
-            return Err(CloseReason::Limit {
-                name: "commits_waiting_bytes_max",
-                limit: self.limits.commits_waiting_bytes_max,
-                what: format!(
-                    "{} bytes of commits are waiting, and {bytes} bytes more were sent",
-                    self.commit_bytes
-                ),
-            });
+            let what = format!(
+                "{} bytes of commits are waiting, and {bytes} bytes more were sent",
+                self.commit_bytes
+            );
+            let limit = self.limits.commits_waiting_bytes_max;
+            return Err(CloseReason::exceeded("commits_waiting_bytes_max", limit, what));
         }
         for (oid, record) in records.iter() {
             session.note_references(*oid, record);
@@ -504,24 +504,23 @@ impl Sessions {
         // The master ends the turn when it gets the commit.
         self.take_turn(conn);
         self.note_commit_of_thread(conn, records.iter().map(|(oid, _)| *oid));
-        self.commit_bytes += bytes;
         let id = self.new_id();
-        self.requests.insert(id, conn);
-        self.wait(
-            conn,
-            WaitState::Commit(CommitInFlight {
-                id,
-                base,
-                ahead,
-                records,
-                bytes,
-                seq: None,
-                said: false,
-            }),
-            now,
-        );
-        self.ask_commit(conn, TOUCHED_ALONG_BYTES_MAX, out);
+        let commit = CommitInFlight { id, base, ahead, records, bytes, seq: None, said: false };
+        self.start_commit_request(conn, commit, now, out);
         Ok(())
+    }
+
+    pub(super) fn start_commit_request(
+        &mut self,
+        conn: ConnId,
+        commit: CommitInFlight,
+        now: Now,
+        out: &mut Vec<SessionAction>,
+    ) {
+        self.commit_bytes += commit.bytes;
+        self.requests.insert(commit.id, conn);
+        self.wait(conn, WaitState::Commit(commit), now);
+        self.ask_commit(conn, TOUCHED_ALONG_BYTES_MAX, out);
     }
 
     /// Sends the commit to the master, with all that the client may have read if that is not too large.

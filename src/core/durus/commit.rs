@@ -33,14 +33,11 @@ use crate::{replay_log, work};
 
 /// Number of changed oids that are remembered. A commit with an older base conflicts.
 const WINDOW_OIDS_MAX: usize = 1_000_000;
-/// Number of commit ids that are remembered.
 const IDS_MAX: usize = 262_144;
 /// Greatest number of oids that a client is told of before they are visible.
 const AHEAD_OIDS_MAX: usize = 20_000;
-/// Number of conflicts that are remembered.
 const CONFLICTS_MAX: usize = 65_536;
 
-/// One commit, as requested.
 pub struct CommitRequest<'a> {
     pub commit_id: CommitId,
     pub session: SessionKey,
@@ -53,7 +50,6 @@ pub struct CommitRequest<'a> {
     pub touched: Option<&'a RoaringTreemap>,
 }
 
-/// Reads an object's record.
 pub type RecordReader<'a> = &'a dyn Fn(Oid) -> Result<Option<Bytes>, ShelfError>;
 
 /// What the decision depends on, apart from recent transactions.
@@ -102,15 +98,15 @@ pub enum CommitUndecidedError {
 }
 
 /// The recent transactions of one node's chain.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct CommitChecker {
     #[serde(skip)]
     changes: VecDeque<(Seq, Arc<[Oid]>)>,
     #[serde(skip)]
     oids: usize,
-    /// All changes after this seq are in `changes`.
+    /// All changes after this seq are in `changed_oids_by_seq`.
     changes_after: Seq,
-    /// The transactions in `changes` that change a stateless object, each with one such object.
+    /// The transactions in `changed_oids_by_seq` that change a stateless object, each with one such object.
     #[serde(skip)]
     stateless_changes: VecDeque<(Seq, Oid)>,
     /// Stateless objects that the chain has created. They are missing from the file's index until they are visible.
@@ -120,7 +116,7 @@ pub struct CommitChecker {
     ids: BTreeMap<CommitId, Seq>,
     #[serde(skip)]
     ids_in_order: VecDeque<(Seq, CommitId)>,
-    /// All commits after this seq are in `ids`.
+    /// All commits after this seq are in `seq_by_commit_id`.
     ids_after: Seq,
     last: Seq,
     #[serde(skip)]
@@ -132,19 +128,7 @@ pub struct CommitChecker {
 impl CommitChecker {
     /// A checker that knows no transaction up to `last`, and expects the following ones in [`CommitChecker::appended`].
     pub fn new(last: Seq) -> CommitChecker {
-        CommitChecker {
-            changes: VecDeque::new(),
-            oids: 0,
-            changes_after: last,
-            stateless_changes: VecDeque::new(),
-            stateless_created: RoaringTreemap::new(),
-            ids: BTreeMap::new(),
-            ids_in_order: VecDeque::new(),
-            ids_after: last,
-            last,
-            conflicts: BTreeSet::new(),
-            conflicts_in_order: VecDeque::new(),
-        }
+        CommitChecker { changes_after: last, ids_after: last, last, ..CommitChecker::default() }
     }
 
     /// Records the next transaction of the chain, committed or not. `exists` may ignore objects that were created by
@@ -268,7 +252,6 @@ impl CommitChecker {
         replay_log::read(|| self.ids.get(&commit_id).copied())
     }
 
-    /// Decides about one commit.
     pub fn check(
         &mut self,
         request: &CommitRequest<'_>,
@@ -300,14 +283,13 @@ impl CommitChecker {
         request: &CommitRequest<'_>,
         context: &CommitContext<'_>,
     ) -> Result<CommitVerdict, CommitUndecidedError> {
-        let known = self.find(request.commit_id);
-        if let Some(seq) = known.filter(|_| !mutant!(CommitIdNotChecked)) {
-            let told = seq <= context.acknowledged || mutant!(ToldWhenInFlight);
-            return Ok(if told {
-                CommitVerdict::AlreadyCommitted(seq)
-            } else {
-                CommitVerdict::InFlight(seq)
-            });
+        if let Some(seq) = self.find(request.commit_id)
+            && !mutant!(CommitIdNotChecked)
+        {
+            if seq <= context.acknowledged || mutant!(ToldWhenInFlight) {
+                return Ok(CommitVerdict::AlreadyCommitted(seq));
+            }
+            return Ok(CommitVerdict::InFlight(seq));
         }
         let base = request.base;
         let last = self.last;
@@ -321,9 +303,8 @@ impl CommitChecker {
             return Ok(CommitVerdict::Refused(why));
         }
         if base > last {
-            return Ok(CommitVerdict::Refused(format!(
-                "based on {base}, the chain ends at {last}"
-            )));
+            let why = format!("based on {base}, the chain ends at {last}");
+            return Ok(CommitVerdict::Refused(why));
         }
         let oids = match well_formed(request.records) {
             Ok(oids) => oids,
@@ -334,9 +315,8 @@ impl CommitChecker {
             return Ok(conflict("an earlier state was restored since its base", context.restored));
         }
         if context.revived.is_some_and(|revived| !revived.is_disjoint(&oids)) {
-            return Ok(CommitVerdict::Refused(
-                "it uses an oid that a restore gives back to its former object".into(),
-            ));
+            let why = "it uses an oid that a restore gives back to its former object";
+            return Ok(CommitVerdict::Refused(why.into()));
         }
         let gone = gone(request, &oids, context)?;
         if !gone.is_empty() {
@@ -348,17 +328,12 @@ impl CommitChecker {
             return Ok(verdict);
         }
         for (oid, _) in request.records {
-            match context.pool.check(request.session, *oid, context.exists) {
-                OidOwnership::Existing | OidOwnership::Own | OidOwnership::Free => {}
-                OidOwnership::Foreign => {
-                    return Ok(CommitVerdict::Refused(format!(
-                        "oid {oid} is held by another session"
-                    )));
-                }
-                OidOwnership::Surprise => {
-                    return Ok(CommitVerdict::Refused(format!("oid {oid} was never given out")));
-                }
-            }
+            let why = match context.pool.check(request.session, *oid, context.exists) {
+                OidOwnership::Existing | OidOwnership::Own | OidOwnership::Free => continue,
+                OidOwnership::Foreign => format!("oid {oid} is held by another session"),
+                OidOwnership::Surprise => format!("oid {oid} was never given out"),
+            };
+            return Ok(CommitVerdict::Refused(why));
         }
         Ok(CommitVerdict::Accept)
     }
@@ -383,18 +358,18 @@ impl CommitChecker {
             let why = format!("may have used stateless oid {oid}, changed by {seq}, after {base}");
             return Some(conflict(&why, *seq));
         }
-        let from = self.first_after(base);
-        let from = if mutant!(ChangesNotChecked) { self.changes.len() } else { from };
-        let read = request.touched.filter(|_| !mutant!(ReadsNotChecked));
-        let mut others = false;
+        let from =
+            if !mutant!(ChangesNotChecked) { self.first_after(base) } else { self.changes.len() };
+        let may_have_read = |oid: Oid| {
+            request.touched.is_some_and(|read| read.contains(oid.0)) && !mutant!(ReadsNotChecked)
+        };
         for (seq, oids) in self.changes.range(from..) {
-            others = true;
             work::records(oids.len());
             for oid in oids.iter() {
                 let hit = if writes.contains(oid.0) {
                     milestones::conflict(request.commit_id, ConflictCause::Write);
                     "writes"
-                } else if read.is_some_and(|read| read.contains(oid.0)) {
+                } else if may_have_read(*oid) {
                     milestones::conflict(request.commit_id, ConflictCause::Read);
                     "may have read"
                 } else {
@@ -404,7 +379,8 @@ impl CommitChecker {
                 return Some(conflict(&why, *seq));
             }
         }
-        (others && request.touched.is_none()).then_some(CommitVerdict::SendTouched)
+        let has_later_commits = from < self.changes.len();
+        (has_later_commits && request.touched.is_none()).then_some(CommitVerdict::SendTouched)
     }
 }
 
@@ -438,16 +414,15 @@ fn gone(
     writes: &RoaringTreemap,
     context: &CommitContext<'_>,
 ) -> Result<Vec<Oid>, CommitUndecidedError> {
-    let dead = context.dead.filter(|_| !mutant!(DeadNotRefused));
-    let is_dead = |oid: Oid| dead.is_some_and(|dead| dead.contains(oid.0));
-    let pool = context.pool;
+    let CommitContext { pool, exists, dead, .. } = *context;
+    let is_dead =
+        |oid: Oid| dead.is_some_and(|dead| dead.contains(oid.0)) && !mutant!(DeadNotRefused);
     let session = request.session;
-    let exists = context.exists;
-    let removed_refused = !mutant!(RemovedNotRefused);
     let mut gone = RoaringTreemap::new();
     for (oid, record) in request.records {
-        let surprise = || pool.check(session, *oid, exists) == OidOwnership::Surprise;
-        if is_dead(*oid) || removed_refused && pool.was_issued(*oid) && surprise() {
+        let is_removed =
+            || pool.was_issued(*oid) && pool.check(session, *oid, exists) == OidOwnership::Surprise;
+        if is_dead(*oid) || is_removed() && !mutant!(RemovedNotRefused) {
             gone.insert(oid.0);
         }
         let mut nowhere = RoaringTreemap::new();
@@ -456,9 +431,9 @@ fn gone(
         for to in refs {
             if is_dead(to) && !mutant!(DeadReferredTo) {
                 gone.insert(to.0);
-            } else if removed_refused
-                && !writes.contains(to.0)
+            } else if !writes.contains(to.0)
                 && pool.leads_nowhere(session, to, exists)
+                && !mutant!(RemovedNotRefused)
             {
                 nowhere.insert(to.0);
             }

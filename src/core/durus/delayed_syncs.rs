@@ -74,7 +74,7 @@ impl Sessions {
         let is_rival = |commit: &&CommitInFlight| {
             let is_small =
                 commit.records.len() <= OBJECTS_MAX && commit.bytes < self.large_commit_bytes;
-            // A refused commit leaves the client's own unused oids in `touched`. Nobody else can change those.
+            // A refused commit leaves the client's own unused oids in `read_set`. Nobody else can change those.
             is_small
                 && commit.records.iter().any(|(oid, _)| {
                     (session.touched.contains(oid.0) || session.told_ahead.contains(oid.0))

@@ -69,7 +69,8 @@ impl<A: Copy + PartialEq> RootCreationArbiter<A> {
     pub fn next(&mut self, now: Now) -> Option<A> {
         let is_over = |since: Now| now.since_ms(since) >= FIRST_ROOT_WAIT_MS;
         let (asker, session, since) = *self.waiting.front()?;
-        let is_free = self.maker.is_none_or(|(maker, told)| maker == session || is_over(told));
+        let is_free =
+            self.maker.is_none_or(|(maker, granted)| maker == session || is_over(granted));
         if (!is_free || self.blocker().is_some()) && !is_over(since) {
             return None;
         }
@@ -83,12 +84,15 @@ impl<A: Copy + PartialEq> RootCreationArbiter<A> {
         std::mem::take(&mut self.waiting).into_iter().map(|(asker, ..)| asker)
     }
 
-    /// The time at which `next` may return a session, in microseconds of the monotonic clock; None if none waits.
+    /// The time at which `grant_next_creator` may return a session, in microseconds of the monotonic clock; None if
+    /// none waits.
     pub fn due_us(&self) -> Option<u64> {
         let (.., since) = self.waiting.front()?;
-        let maker = self.maker.filter(|_| self.blocker().is_none());
-        let told = maker.map_or(since.mono_us, |(_, told)| told.mono_us);
-        Some(told.min(since.mono_us) + FIRST_ROOT_WAIT_MS * 1000)
+        let start_us = match self.maker {
+            Some((_, granted)) if self.blocker().is_none() => granted.mono_us.min(since.mono_us),
+            _ => since.mono_us,
+        };
+        Some(start_us + FIRST_ROOT_WAIT_MS * 1000)
     }
 }
 
@@ -115,13 +119,8 @@ impl Sessions {
     ) {
         let Some(conn) = self.requests.get(&id).copied() else { return };
         let session = self.sessions.get_mut(&conn).expect("each request has a session");
-        if session
-            .waiting
-            .take_if(|waiting| matches!(waiting, WaitState::FirstRoot { .. }))
-            .is_none()
-        {
-            return;
-        }
+        let Some(WaitState::FirstRoot { .. }) = session.waiting else { return };
+        session.waiting = None;
         self.requests.remove(&id);
         if seq == Seq(0) {
             let done = self.load(conn, Cow::Borrowed(&[Oid::ROOT]), now, view, out);

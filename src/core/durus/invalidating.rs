@@ -32,8 +32,8 @@ impl Sessions {
             let session = self.sessions.get_mut(&conn).expect("each request has a session");
             // The commit id comes from the master: a faulty one may name a request of this node that is not a commit.
             if let Some(WaitState::Commit(commit)) = &mut session.waiting {
-                if let Some(said) = commit.seq.replace(seq) {
-                    self.visible.remove(&(said, conn));
+                if let Some(answered_seq) = commit.seq.replace(seq) {
+                    self.visible.remove(&(answered_seq, conn));
                 }
                 let may_answer = commit.said;
                 session.on_own_commit(conn, &self.log, session.waiting_since);
@@ -59,21 +59,14 @@ impl Sessions {
         let rest = self.sessions.range_mut((from, Bound::Unbounded));
         let mut live = rest.filter(|(_, session)| !session.closed);
         for _ in 0..turns {
-            match live.next() {
-                Some((conn, session)) => {
-                    self.log.bring_forward(*conn, &mut session.invalid);
-                    // A commit in progress may store objects that are not in `touched` yet.
-                    let takes_part = session.waiting.is_some() || session.commit_base.is_some();
-                    let invalid = &mut session.invalid;
-                    let touched = &session.touched;
-                    self.log.bound(invalid, takes_part, touched, IDLE_BYTES_MAX);
-                }
-                None => return self.log.end_round(),
-            }
+            let Some((conn, session)) = live.next() else { return self.log.end_round() };
+            self.log.bring_forward(*conn, &mut session.invalid);
+            // A commit in progress may store objects that are not in `read_set` yet.
+            let takes_part = session.waiting.is_some() || session.commit_base.is_some();
+            self.log.bound(&mut session.invalid, takes_part, &session.touched, IDLE_BYTES_MAX);
         }
     }
 
-    /// The session that waits for this commit.
     fn owner_of(&self, commit_id: CommitId) -> Option<ConnId> {
         let count = u64::from_be_bytes(commit_id.0[8..].try_into().expect("8 of 16 bytes"));
         if self.commit_id(count) != commit_id {
@@ -124,27 +117,26 @@ impl Sessions {
         let before = session.invalid.generation();
         let unloaded =
             session.invalid.tell_referenced(&self.log, &session.touched, &mut session.referenced);
-        let mut told = if session.invalid.missed_all() {
+        let mut changed = if session.invalid.missed_all() {
             // The client's own unused oids are left out. Nobody else can have changed them, but a refused commit has
-            // put them into `touched`, and the client may be using them for a new object.
-
+            // put them into `read_set`, and the client may be using them for a new object.
             let read = &session.touched - session.pool.oids();
             session.invalid.tell(conn, &self.log, &read)
         } else {
             session.invalid.tell(conn, &self.log, &session.touched)
         };
         if !unloaded.is_empty() {
-            told |= unloaded - session.pool.oids();
+            changed |= unloaded - session.pool.oids();
         }
         session.told_ahead.clear();
         if let Some(ahead) = ahead {
             session.ahead_touches = !ahead.oids.is_disjoint(&session.touched);
-            told |= &ahead.oids;
+            changed |= &ahead.oids;
             session.told_ahead = ahead.oids;
             session.commit_ahead = Some((ahead.epoch, ahead.seq));
         }
         session.snapshot = Some(Snapshot { seq: self.log.last(), taken: now });
-        if !told.is_disjoint(&session.touched) {
+        if !changed.is_disjoint(&session.touched) {
             // Without its turn, this commit might have been refused.
             if session.commit_base.is_some() && session.turn.is_some() {
                 self.last_collision.note(now);
@@ -152,15 +144,15 @@ impl Sessions {
             session.contention.on_cache_changed(self.last_collision, now);
         }
         if let Some(activity) = &mut self.activity {
-            activity.on_told(conn, &told, &session.touched);
+            activity.on_told(conn, &changed, &session.touched);
         }
-        session.attempts.on_told(&told, &session.touched, session.commit_base.is_some());
-        session.on_told(&told);
+        session.attempts.on_told(&changed, &session.touched, session.commit_base.is_some());
+        session.on_told(&changed);
         let after = session.invalid.generation();
-        let first = wire::invalid_oids(&mut told, at_once);
+        let first = wire::invalid_oids(&mut changed, at_once);
         session.send(conn, first, out);
-        if !told.is_empty() {
-            session.waiting = Some(WaitState::Told(told));
+        if !changed.is_empty() {
+            session.waiting = Some(WaitState::Told(changed));
         }
         if before != after {
             self.leave_generation(before);
@@ -170,7 +162,7 @@ impl Sessions {
     }
 
     fn invalidations_at_once(&self) -> usize {
-        if mutant!(ToldAllAtOnce) { usize::MAX } else { self.invalidations_at_once }
+        if !mutant!(ToldAllAtOnce) { self.invalidations_at_once } else { usize::MAX }
     }
 
     /// Sends the next part of the invalid oids. Changes since the first part are reported at the next sync.
@@ -200,12 +192,11 @@ impl Sessions {
     }
 
     pub(super) fn announce(&mut self, out: &mut Vec<SessionAction>) {
-        let told = self.told_generation();
-        if told > self.announced {
-            self.announced = told;
-            self.log.told(told);
-            let id = self.new_id();
-            out.push(SessionAction::Ask { id, ask: RequestToMaster::PackSeen(told) });
+        let generation = self.told_generation();
+        if generation > self.announced {
+            self.announced = generation;
+            self.log.told(generation);
+            self.notify_master(RequestToMaster::PackSeen(generation), out);
         }
     }
 }

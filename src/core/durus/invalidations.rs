@@ -45,11 +45,10 @@ struct ChangeLogEntry {
 }
 
 /// The recent transactions that became visible on this node.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub(super) struct ChangeLog {
     changes: VecDeque<ChangeLogEntry>,
     oids: usize,
-    /// The newest visible transaction.
     last: Seq,
     round: Option<ChangeLogTrimPass>,
     /// Oids that idle sessions have dropped from their sets. Cleared when no session depends on it any more.
@@ -59,7 +58,6 @@ pub(super) struct ChangeLog {
     generation: Generation,
 }
 
-/// The objects that one pack removed.
 #[derive(Serialize, Deserialize)]
 struct PackRemovedOids {
     generation: Generation,
@@ -83,39 +81,24 @@ struct ChangeLogTrimPass {
 
 impl ChangeLog {
     pub fn new(applied: Seq, generation: Generation) -> ChangeLog {
-        ChangeLog {
-            changes: VecDeque::new(),
-            oids: 0,
-            last: applied,
-            round: None,
-            dropped: RoaringTreemap::new(),
-            removals: VecDeque::new(),
-            generation,
-        }
+        ChangeLog { last: applied, generation, ..ChangeLog::default() }
     }
 
     pub fn save(&self) -> SavedChangeLog {
-        let removals = self
-            .removals
-            .iter()
-            .map(|removal| (removal.generation, removal.oids.clone()))
-            .collect();
+        let removals = self.removals.iter().map(|pack| (pack.generation, pack.oids.clone()));
         SavedChangeLog {
             last: self.last,
             generation: self.generation,
             dropped: self.dropped.clone(),
-            removals,
+            removals: removals.collect(),
         }
     }
 
-    pub fn restore(
-        SavedChangeLog { last, generation, dropped, removals }: SavedChangeLog,
-    ) -> ChangeLog {
-        let removals = removals
-            .into_iter()
-            .map(|(generation, oids)| PackRemovedOids { generation, oids })
-            .collect();
-        ChangeLog { dropped, removals, ..ChangeLog::new(last, generation) }
+    pub fn restore(saved: SavedChangeLog) -> ChangeLog {
+        let SavedChangeLog { last, generation, dropped, removals } = saved;
+        let removals =
+            removals.into_iter().map(|(generation, oids)| PackRemovedOids { generation, oids });
+        ChangeLog { dropped, removals: removals.collect(), ..ChangeLog::new(last, generation) }
     }
 
     pub fn last(&self) -> Seq {
@@ -126,12 +109,12 @@ impl ChangeLog {
         self.generation
     }
 
-    /// Adds one transaction. `heard` is false if there is no session; then its oids are not kept.
-    pub fn push(&mut self, seq: Seq, owner: Option<ConnId>, oids: &[Oid], heard: bool) {
+    /// Adds one transaction. Without sessions, its oids are not kept.
+    pub fn push(&mut self, seq: Seq, owner: Option<ConnId>, oids: &[Oid], has_sessions: bool) {
         let last = self.last;
         assert!(seq == last.next(), "transaction {seq} became visible after {last}");
         self.last = seq;
-        if heard && !oids.is_empty() && !mutant!(InvalidationLost) {
+        if has_sessions && !oids.is_empty() && !mutant!(InvalidationLost) {
             self.oids += oids.len();
             self.changes.push_back(ChangeLogEntry { seq, owner, oids: oids.into() });
         }
@@ -166,7 +149,6 @@ impl ChangeLog {
         self.round = Some(round);
     }
 
-    /// Brings one session forward.
     pub fn bring_forward(&mut self, conn: ConnId, invalid: &mut SessionInvalidations) {
         let Some(mut round) = self.round.take() else { return };
         let first = round.first;
@@ -189,9 +171,10 @@ impl ChangeLog {
         touched: &RoaringTreemap,
         bytes_max: u64,
     ) {
-        let idle = !std::mem::take(&mut invalid.asked) && !takes_part;
+        let is_idle = !invalid.asked && !takes_part;
+        invalid.asked = false;
         invalid.bytes = invalid.oids.serialized_size() as u64;
-        if idle && invalid.bytes > bytes_max {
+        if is_idle && invalid.bytes > bytes_max {
             if !invalid.oids.is_subset(&self.dropped) {
                 self.dropped |= &invalid.oids;
             }
@@ -241,24 +224,20 @@ impl ChangeLog {
 
     /// Drops the removals up to this generation, once all clients have been told of them.
     pub fn told(&mut self, generation: Generation) {
-        while self.removals.front().is_some_and(|oldest| oldest.generation <= generation) {
-            self.removals.pop_front();
-        }
+        self.removals.retain(|removal| removal.generation > generation);
     }
 }
 
-/// The invalidations of one session.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub(super) struct SessionInvalidations {
     /// The log was read up to this seq.
     cursor: Seq,
-    /// The session's own newest commit.
     own: Seq,
     /// Changes read from the log since the client was last told.
     oids: RoaringTreemap,
     /// The client was told of the removals up to this generation.
     generation: Generation,
-    /// Memory of `oids` when the session was last brought forward.
+    /// Memory of `invalid_oids` when the session was last brought forward.
     bytes: u64,
     /// The client has loaded something since the session was last brought forward.
     asked: bool,
@@ -271,16 +250,7 @@ pub(super) struct SessionInvalidations {
 impl SessionInvalidations {
     /// The state of a new session, which has read nothing so far.
     pub fn new(log: &ChangeLog) -> SessionInvalidations {
-        SessionInvalidations {
-            cursor: log.last,
-            own: Seq(0),
-            oids: RoaringTreemap::new(),
-            generation: log.generation,
-            bytes: 0,
-            asked: false,
-            dropped: false,
-            all: false,
-        }
+        SessionInvalidations { cursor: log.last, generation: log.generation, ..Default::default() }
     }
 
     pub fn generation(&self) -> Generation {
@@ -317,7 +287,6 @@ impl SessionInvalidations {
         self.bytes
     }
 
-    /// Records that the session's own commit became visible.
     pub fn own_commit(&mut self, seq: Seq) {
         self.own = self.own.max(seq);
     }
@@ -395,19 +364,20 @@ impl SessionInvalidations {
         &self,
         log: &'a ChangeLog,
     ) -> impl Iterator<Item = &'a PackRemovedOids> + use<'a> {
-        let told = self.generation;
-        log.removals.iter().filter(move |removal| removal.generation > told)
+        let reported = self.generation;
+        log.removals.iter().filter(move |removal| removal.generation > reported)
     }
 
     /// Returns the objects in `referenced` that may have changed, and drops from `referenced` those that packs have
-    /// removed. Call this before `tell`, which reports only `touched` objects after a gap, a pack or a long idle time.
+    /// removed. Call this before `take_invalidations`, which reports only `touched` objects after a gap, a pack or a
+    /// long idle time.
     pub fn tell_referenced(
         &self,
         log: &ChangeLog,
         touched: &RoaringTreemap,
         referenced: &mut RoaringTreemap,
     ) -> RoaringTreemap {
-        let mut told = if self.all {
+        let mut changed = if self.all {
             referenced.clone()
         } else if self.dropped {
             (&log.dropped & &*referenced) - touched
@@ -417,9 +387,9 @@ impl SessionInvalidations {
         for removal in self.removals(log) {
             let removed = &removal.oids & &*referenced;
             *referenced -= &removed;
-            told |= removed;
+            changed |= removed;
         }
-        told
+        changed
     }
 
     /// Takes the oids that the client must be told of now, up to the end of the log. `touched`: all that it may have in
@@ -432,21 +402,20 @@ impl SessionInvalidations {
     ) -> RoaringTreemap {
         self.read(conn, log);
         for removal in self.removals(log) {
-            if mutant!(ToldWhatItNeverHad) {
-                self.oids |= &removal.oids
+            if !mutant!(ToldWhatItNeverHad) {
+                self.oids |= &removal.oids & touched;
             } else {
-                self.oids |= &removal.oids & touched
+                self.oids |= &removal.oids;
             }
         }
         if self.all {
             self.oids |= touched;
         }
-        let told = std::mem::take(&mut self.oids);
         self.bytes = 0;
         self.dropped = false;
         self.all = false;
         self.generation = log.generation;
-        told
+        std::mem::take(&mut self.oids)
     }
 }
 

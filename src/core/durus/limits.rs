@@ -78,7 +78,10 @@ macro_rules! declare {
         impl Limits {
             /// All limits by key, as counts, bytes or seconds.
             pub fn by_key(&self) -> [(&'static str, f64); [$(LimitUnit::$unit),*].len()] {
-                [$(([$(stringify!($key),)? stringify!($field)][0], LimitUnit::$unit.metric(self.$field as u64))),*]
+                [$((
+                    [$(stringify!($key),)? stringify!($field)][0],
+                    LimitUnit::$unit.to_metric_value(self.$field as u64),
+                )),*]
             }
         }
     };
@@ -115,7 +118,7 @@ impl LimitUnit {
         value.expect("a default is written in the unit of its row")
     }
 
-    fn metric(self, value: u64) -> f64 {
+    fn to_metric_value(self, value: u64) -> f64 {
         value as f64 / if self == LimitUnit::Time { 1000.0 } else { 1.0 }
     }
 }

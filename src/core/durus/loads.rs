@@ -60,11 +60,8 @@ impl Sessions {
             }
             LoadBatchOutcome::NotCached => (0, true),
             LoadBatchOutcome::Damaged => {
-                self.wait_for_repair(
-                    conn,
-                    CommandToRepeat::All(CommandAwaitingSeq::Bulk(oids.into_owned())),
-                    now,
-                );
+                let command = CommandAwaitingSeq::Bulk(oids.into_owned());
+                self.wait_for_repair(conn, CommandToRepeat::All(command), now);
                 return Ok(());
             }
         };
@@ -78,14 +75,8 @@ impl Sessions {
             };
             let as_of = snapshot.unwrap_or(view.applied());
             let generation = self.log.generation();
-            let bulk = BulkLoadProgress {
-                oids: oids.into_owned(),
-                done,
-                as_of,
-                generation,
-                invalid,
-                optional_bytes,
-            };
+            let oids = oids.into_owned();
+            let bulk = BulkLoadProgress { oids, done, as_of, generation, invalid, optional_bytes };
             if waits_for_disk {
                 self.wait_prefetch(conn, bulk, now, out)
             } else {
@@ -251,11 +242,8 @@ impl LoadReplyBuffer {
             let piece = std::mem::take(&mut self.last);
             // Limits count the length of an answer, so it must not hold much more memory than that.
             let is_oversized = piece.capacity() > 2 * piece.len() + 64;
-            self.pieces.push(if is_oversized {
-                Bytes::copy_from_slice(&piece)
-            } else {
-                piece.freeze()
-            });
+            let piece = if is_oversized { Bytes::copy_from_slice(&piece) } else { piece.freeze() };
+            self.pieces.push(piece);
         }
     }
 
@@ -302,7 +290,7 @@ fn load_share(
         }
         session.spent.oids += 1;
         answers.left = (oids.len() - done).min(OIDS_AT_ONCE);
-        answers.record_bytes_max = optional_bytes.filter(|_| is_optional);
+        answers.record_bytes_max = if is_optional { *optional_bytes } else { None };
         let found = match find(session, *oid, &mut answers) {
             Ok(found) => found,
             Err(ReadError::Damaged | ReadError::Failed(_)) if is_optional => Err(wire::SKIPPED),
@@ -324,7 +312,7 @@ fn load_share(
         }
         match found {
             Ok(len) => {
-                if let Some(left) = optional_bytes.as_mut().filter(|_| is_optional) {
+                if is_optional && let Some(left) = optional_bytes {
                     *left -= len;
                 }
                 session.answered(wire::RECORD_HEADER_BYTES + len);

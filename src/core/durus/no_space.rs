@@ -13,7 +13,7 @@ use super::wire;
 use crate::types::{ConnId, Now, Oid};
 
 /// The oid whose load asks why the last commit was refused.
-const CAUSE_MARKER: Oid = Oid(0x7fff_fffd << 32);
+pub(super) const CAUSE_MARKER: Oid = Oid(0x7fff_fffd << 32);
 /// Status of a load of the marker: too few voters had disk space for the last commit.
 const NO_SPACE: u8 = b'F';
 
@@ -32,26 +32,13 @@ impl Sessions {
         session.found_no_space = true;
         session.attempts.on_no_space();
         session.strict_syncs = STRICT_SYNCS_AFTER_CONFLICT;
-        session.pool.refused(&commit.records);
-        self.settle(conn, commit, wire::INVALID, now, out);
-        self.close_if_revoked(conn, out);
-        self.resume_delayed_syncs(now, out);
-        self.continue_session(conn, Ok(()), now, view, out);
+        self.answer_refused_commit(conn, commit, now, view, out);
     }
 
-    /// Answers the load if it asks for the cause of a refusal. Returns whether it did.
-    pub(super) fn answer_cause(
-        &mut self,
-        conn: ConnId,
-        oid: Oid,
-        out: &mut Vec<SessionAction>,
-    ) -> bool {
-        if oid != CAUSE_MARKER {
-            return false;
-        }
+    /// Answers a load of the cause marker.
+    pub(super) fn answer_cause(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
         let session = self.sessions.get_mut(&conn).expect("an open session");
         let status = if session.found_no_space { NO_SPACE } else { wire::KEY_ERROR };
         session.send(conn, Bytes::copy_from_slice(&[status]), out);
-        true
     }
 }

@@ -54,7 +54,6 @@ pub struct SessionKey {
     pub session: u64,
 }
 
-/// Whether an object with this oid exists.
 pub type ExistsFn<'a> = &'a dyn Fn(Oid) -> bool;
 
 /// How an oid in a commit relates to the committing session.
@@ -137,13 +136,13 @@ pub struct OidPool {
     /// Oids that earlier masterships reserved and may not have given out. These may have belonged to objects that a
     /// pack has dropped.
     earlier: UnusedOidRanges,
-    /// Like `earlier`, but reserved after the last pack, so no dropped object had them.
+    /// Like `leftovers_before_last_pack`, but reserved after the last pack, so no dropped object had them.
     recent: UnusedOidRanges,
     is_everybody_known: bool,
     holes_usable: bool,
     /// Removed objects that clients may still have in their caches, if some client has not synced since the last pack.
     cached: Option<RoaringTreemap>,
-    /// The oids in `cached` that were skipped when they would have been given out.
+    /// The oids in `removed_oids_still_cached` that were skipped when they would have been given out.
     skipped: RoaringTreemap,
     origin: OidBoundsAtEpochStart,
     /// Taken for a request that could not be granted completely. They are given out next.
@@ -331,7 +330,7 @@ impl OidPool {
                 self.ready.extend(oids);
                 return OidAllocationOutcome::NeedBlock;
             };
-            // Recorded at once, so that the next call of `take` returns another oid.
+            // Recorded at once, so that the next call of `take_next_free_oid` returns another oid.
             self.owners.insert(oid, key);
             oids.push(oid);
         }
@@ -342,7 +341,6 @@ impl OidPool {
         OidAllocationOutcome::Granted(oids)
     }
 
-    /// The next oid that is free.
     fn take(&mut self, exists: ExistsFn<'_>) -> Option<Oid> {
         if self.is_nobodys(Oid::ROOT, exists) {
             self.freed.remove(Oid::ROOT.0);
@@ -478,7 +476,6 @@ impl OidPool {
         }
     }
 
-    /// The session that holds an oid.
     pub fn owner(&self, oid: Oid) -> Option<SessionKey> {
         self.owners.get(&oid).copied()
     }

@@ -71,7 +71,6 @@ impl Sessions {
         self.rounds.is_empty() && self.sessions.values().all(|session| session.waiting.is_none())
     }
 
-    /// The numbers of the open sessions.
     pub fn conns(&self) -> impl Iterator<Item = ConnId> {
         self.sessions.iter().filter(|(_, session)| !session.closed).map(|(conn, _)| *conn)
     }
@@ -98,10 +97,8 @@ impl Sessions {
 
     /// Saves the sets of referenced objects, which [`Sessions::save`] leaves out.
     pub fn save_references(&self) -> SavedReferences {
-        let sessions = self.sessions.iter();
-        SavedReferences(
-            sessions.map(|(conn, session)| (*conn, session.referenced.clone())).collect(),
-        )
+        let sets = self.sessions.iter().map(|(conn, session)| (*conn, session.referenced.clone()));
+        SavedReferences(sets.collect())
     }
 
     /// Loads the saved sets of referenced objects. To be called after [`Sessions::restore`].
@@ -113,10 +110,9 @@ impl Sessions {
 
     /// Saves the threads that clients have named, which [`Sessions::save`] leaves out.
     pub fn save_threads(&self) -> SavedThreads {
-        let sessions = self.sessions.iter();
-        SavedThreads(
-            sessions.filter_map(|(conn, session)| Some((*conn, session.thread?))).collect(),
-        )
+        let threads =
+            self.sessions.iter().filter_map(|(conn, session)| Some((*conn, session.thread?)));
+        SavedThreads(threads.collect())
     }
 
     /// Loads the saved threads. To be called after [`Sessions::restore`].
@@ -129,7 +125,7 @@ impl Sessions {
     /// Loads saved sessions into a new `Sessions` with the same boot id. Each continues with [`Sessions::reopened`].
     pub fn restore(&mut self, saved: SavedSessions) {
         self.log = ChangeLog::restore(saved.log);
-        self.last_id = if mutant!(CommitIdsBeginAgain) { 0 } else { saved.last_id };
+        self.last_id = if !mutant!(CommitIdsBeginAgain) { saved.last_id } else { 0 };
         for stored in saved.sessions {
             let mut session = Session::new(ListenerPolicy::default(), Now::default(), &self.log);
             session.buffer.extend_from_slice(&stored.buffer);
@@ -144,7 +140,8 @@ impl Sessions {
             *self.generations.entry(session.invalid.generation()).or_default() += 1;
             self.sessions.insert(stored.conn, session);
         }
-        (self.live, self.announced) = (self.sessions.len(), self.told_generation());
+        self.live = self.sessions.len();
+        self.announced = self.told_generation();
         self.survey = Some(Default::default());
     }
 

@@ -9,10 +9,8 @@ use bytes::Bytes;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use super::commands::TOUCHED_ALONG_BYTES_MAX;
 use super::node::SessionAction;
 use super::read_ahead;
-use super::requests::RequestToMaster;
 use super::session::{BulkLoadProgress, CommandAwaitingSeq, CommitInFlight, WaitState};
 use super::sessions::Sessions;
 use super::taking_turns::CommandAwaitingTurn;
@@ -125,28 +123,21 @@ impl Sessions {
                     self.wait(conn, WaitState::Bulk(bulk), now);
                 }
                 SavedWaitingCommand::NewOids { id, count } => {
-                    self.requests.insert(id, conn);
-                    self.wait(conn, WaitState::NewOids { id, count }, now);
-                    out.push(SessionAction::Ask {
-                        id,
-                        ask: RequestToMaster::NewOids { session: conn.0, count },
-                    });
+                    self.send_oid_request(conn, id, count, now, out)
                 }
                 SavedWaitingCommand::Commit { id, base, records, closed } => {
                     let bytes = records.iter().map(|(_, record)| record.len() as u64).sum();
+                    let records = Arc::new(records);
                     let commit = CommitInFlight {
                         id,
                         base,
                         ahead: None,
-                        records: Arc::new(records),
+                        records,
                         bytes,
                         seq: None,
                         said: false,
                     };
-                    self.commit_bytes += bytes;
-                    self.requests.insert(id, conn);
-                    self.wait(conn, WaitState::Commit(commit), now);
-                    self.ask_commit(conn, TOUCHED_ALONG_BYTES_MAX, out);
+                    self.start_commit_request(conn, commit, now, out);
                     if closed {
                         self.closed(conn, out);
                     }

@@ -133,7 +133,6 @@ const BYTES_AT_ONCE: usize = 4 << 20;
 const UNSENT_BYTES_MAX: u64 = 4 << 20;
 
 impl WorkBudgetUsed {
-    /// Whether the share of work is used up.
     pub fn is_all(&self) -> bool {
         self.commands >= COMMANDS_AT_ONCE
             || self.oids >= OIDS_AT_ONCE
@@ -142,7 +141,7 @@ impl WorkBudgetUsed {
 }
 
 /// The state of one client connection.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub(super) struct Session {
     pub access: ListenerPolicy,
     pub buffer: BytesMut,
@@ -177,9 +176,7 @@ pub(super) struct Session {
     /// None before the first sync, and after a handover.
     pub snapshot: Option<Snapshot>,
     pub attempts: StarvationTracker,
-    /// The last commit was refused for lack of disk space.
     pub found_no_space: bool,
-    /// The first sync is done.
     pub fresh: bool,
     /// This many further syncs ask the master, even if local reads are allowed.
     pub strict_syncs: u32,
@@ -190,12 +187,12 @@ pub(super) struct Session {
     /// The objects that the client may use without a load, also after it was told that they are invalid: those to which
     /// its records have referred, and the stateless ones among its records. They stay until a pack removes them.
     pub referenced: RoaringTreemap,
-    /// Memory of `touched` and `referenced` when it was last measured, and how many oids were added since.
+    /// Memory of `read_set` and `referenced_oids` when it was last measured, and how many oids were added since.
     sets_bytes: u64,
     oids_added: u64,
     /// Bytes that were sent to the client, and that it may not have received yet.
     pub unsent: u64,
-    /// The value of `unsent` when the shell was asked to report that the client has received everything.
+    /// The value of `undelivered_bytes` when the shell was asked to report that the client has received everything.
     pub draining: Option<u64>,
     /// Work in the present share; empty between shares.
     pub spent: WorkBudgetUsed,
@@ -209,7 +206,8 @@ pub(super) struct Session {
     pub pipelines: bool,
     /// Oids that the session was given and has not used.
     pub pool: UnusedOids,
-    /// Oids in `pool` that belong to others, according to the master. A commit in progress may show that they do not.
+    /// Oids in `unused_oids` that belong to others, according to the master. A commit in progress may show that they do
+    /// not.
     pub revoked: Vec<Oid>,
     /// The session may hold oids on the master, which must be told when it ends.
     pub held_oids: bool,
@@ -222,54 +220,20 @@ pub(super) struct Session {
 
 /// The next transaction after a conflict sees the newest state, whichever of the following syncs begins it.
 pub(super) const STRICT_SYNCS_AFTER_CONFLICT: u32 = SYNCS_MAX;
-/// How many oids are added to `touched` and `referenced` before their memory is measured again.
+/// How many oids are added to `read_set` and `referenced_oids` before their memory is measured again.
 const OIDS_ADDED_MAX: u64 = 1 << 16;
 
 impl Session {
     pub fn new(access: ListenerPolicy, now: Now, log: &ChangeLog) -> Session {
         Session {
             access,
-            buffer: BytesMut::new(),
             last_input: now,
             arriving: (now, 0),
-            counted: 0,
-            waiting: None,
             waiting_since: now,
-            timed: None,
-            commit_base: None,
-            commit_ahead: None,
-            told_ahead: RoaringTreemap::new(),
-            ahead_touches: false,
-            retry_after: Seq(0),
-            held_at: None,
             commit_told: now,
-            turn: None,
-            contention: Contention::default(),
-            thread: None,
-            snapshot: None,
-            attempts: StarvationTracker::default(),
-            found_no_space: false,
-            fresh: false,
             strict_syncs: 1,
-            recent_writes: RecentWrites::default(),
             invalid: SessionInvalidations::new(log),
-            touched: RoaringTreemap::new(),
-            referenced: RoaringTreemap::new(),
-            sets_bytes: 0,
-            oids_added: 0,
-            unsent: 0,
-            draining: None,
-            spent: WorkBudgetUsed::default(),
-            unread: false,
-            queued: false,
-            greeted: false,
-            pipelines: false,
-            pool: UnusedOids::default(),
-            revoked: Vec::new(),
-            held_oids: false,
-            finished: false,
-            closed: false,
-            timer_us: None,
+            ..Session::default()
         }
     }
 
@@ -281,7 +245,7 @@ impl Session {
         }
     }
 
-    /// Records the references in a record that the client loads or stores. `touch` must follow.
+    /// Records the references in a record that the client loads or stores. `add_to_read_set` must follow.
     pub fn note_references(&mut self, oid: Oid, record: &[u8]) {
         if mutant!(ReferencedNotTold) {
             return;
@@ -294,9 +258,9 @@ impl Session {
 
     /// The client was told that these objects are invalid. It drops them from its cache, or aborts its transaction if
     /// it has used one of them in it. So they count as read only when it loads them again.
-    pub fn on_told(&mut self, told: &RoaringTreemap) {
-        if !told.is_empty() {
-            self.touched -= told;
+    pub fn on_told(&mut self, invalid: &RoaringTreemap) {
+        if !invalid.is_empty() {
+            self.touched -= invalid;
             if self.sets_bytes > 0 {
                 self.measure_sets();
             }
@@ -359,7 +323,6 @@ impl Session {
         self.spent.bytes += bytes;
     }
 
-    /// Bytes of input that are not processed yet.
     fn input(&self) -> u64 {
         let commit = match &self.waiting {
             Some(WaitState::Commit(commit)) => commit.bytes,
@@ -415,12 +378,9 @@ impl Session {
         if sent + unsent + known <= limits.session_bytes_max {
             return Ok(());
         }
-        Err(CloseReason::Limit {
-            name: "session_bytes_max",
-            limit: limits.session_bytes_max,
-            what: format!(
-                "{sent} bytes from the client, {unsent} of answers, {known} for oids it may have read or must be told"
-            ),
-        })
+        let what = format!(
+            "{sent} bytes from the client, {unsent} of answers, {known} for oids it may have read or must be told"
+        );
+        Err(CloseReason::exceeded("session_bytes_max", limits.session_bytes_max, what))
     }
 }

@@ -62,7 +62,7 @@ pub(super) enum CommittedSeqWaiter {
 }
 
 /// All client connections of one node.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct Sessions {
     pub(super) limits: Limits,
     pub(super) invalidations_at_once: usize,
@@ -76,7 +76,6 @@ pub struct Sessions {
     pub(super) has_new_master: bool,
     /// For how long a snapshot can be read. None: snapshot reads are off.
     pub(super) snapshot_ms_max: Option<u64>,
-    /// Number of open connections.
     pub(super) live: usize,
     pub(super) log: ChangeLog,
     /// Number of open sessions by the generation up to which their clients know the removed objects.
@@ -86,7 +85,7 @@ pub struct Sessions {
     pub(super) survey: Option<RemovedOidCacheScan>,
     pub(super) still_cached: Option<RemovedOidsStillCached>,
     pub(super) last_id: u64,
-    /// The sessions whose requests are not answered yet, by request id. Syncs are in `rounds`.
+    /// The sessions whose requests are not answered yet, by request id. Syncs are in `waiters_by_sync_request`.
     pub(super) requests: BTreeMap<u64, ConnId>,
     /// The sessions that wait for each outstanding sync request, by its id.
     pub(super) rounds: BTreeMap<u64, Vec<CommittedSeqWaiter>>,
@@ -103,7 +102,6 @@ pub struct Sessions {
     pub(super) sharing: VecDeque<ConnId>,
     /// Sessions that will continue a load, with the seq as of which it is answered.
     pub(super) in_bulk: BTreeSet<(Seq, ConnId)>,
-    /// Sessions that wait for a repair.
     pub(super) damaged: BTreeSet<ConnId>,
     timers: BTreeSet<(u64, ConnId)>,
     pub(super) commit_bytes: u64,
@@ -115,8 +113,15 @@ pub struct Sessions {
     pub(super) outcomes: RecentOutcomeCounts,
 }
 
+/// The session, unless its connection is closed. This takes the map, so that callers can borrow the other fields.
+pub(super) fn open_session(
+    sessions: &mut BTreeMap<ConnId, Session>,
+    conn: ConnId,
+) -> Option<&mut Session> {
+    sessions.get_mut(&conn).filter(|session| !session.closed)
+}
+
 impl Sessions {
-    /// Sets how many invalid oids a client is sent in one share of work.
     pub fn telling(self, invalidations_at_once: usize) -> Sessions {
         Sessions { invalidations_at_once, ..self }
     }
@@ -133,35 +138,10 @@ impl Sessions {
             invalidations_at_once: super::INVALIDATIONS_AT_ONCE,
             large_commit_bytes: super::LARGE_COMMIT_BYTES,
             boot,
-            sessions: BTreeMap::new(),
-            last_attempt_turn: None,
-            last_collision: LastCollision::default(),
-            has_new_master: false,
-            snapshot_ms_max: None,
-            live: 0,
             log: ChangeLog::new(applied, generation),
-            generations: BTreeMap::new(),
             announced: generation,
-            survey: None,
-            still_cached: None,
-            last_id: 0,
-            requests: BTreeMap::new(),
-            rounds: BTreeMap::new(),
             rounds_max: 1,
-            next_round: Vec::new(),
-            delayed_syncs: Vec::new(),
-            local_syncs: 0,
-            visible: BTreeSet::new(),
-            settling: BTreeSet::new(),
-            sharing: VecDeque::new(),
-            in_bulk: BTreeSet::new(),
-            damaged: BTreeSet::new(),
-            timers: BTreeSet::new(),
-            commit_bytes: 0,
-            held_bytes: 0,
-            activity: None,
-            latency: RecentCommitLatency::default(),
-            outcomes: RecentOutcomeCounts::default(),
+            ..Sessions::default()
         }
     }
 
@@ -174,9 +154,9 @@ impl Sessions {
         out: &mut Vec<SessionAction>,
     ) {
         if self.live >= self.limits.clients_max {
-            let limit = self.limits.clients_max as u64;
             let what = "one more connection".to_string();
-            let reason = CloseReason::Limit { name: "clients_max", limit, what };
+            let limit = self.limits.clients_max as u64;
+            let reason = CloseReason::exceeded("clients_max", limit, what);
             out.push(SessionAction::Close { conn, reason });
             return;
         }
@@ -211,14 +191,8 @@ impl Sessions {
         session.map_or(0, |session| session.access.limits(&self.limits).transaction_bytes_max)
     }
 
-    /// Whether this connection has a session that is open.
     pub fn is_open(&self, conn: ConnId) -> bool {
         self.sessions.get(&conn).is_some_and(|session| !session.closed)
-    }
-
-    /// Ends the session of a connection that the client or this node has closed.
-    pub fn closed(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
-        self.leave(conn, out);
     }
 
     /// Applies the master's newest list of oids that sessions of this node hold, but that belong to others now. A
@@ -257,12 +231,10 @@ impl Sessions {
         holders.map(|(conn, session)| (conn.0, session.pool.iter().collect())).collect()
     }
 
-    /// Number of open connections.
     pub fn len(&self) -> usize {
         self.live
     }
 
-    /// Whether no connection is open.
     pub fn is_empty(&self) -> bool {
         self.live == 0
     }
@@ -282,7 +254,7 @@ impl Sessions {
         [timer, delayed, at_once].into_iter().flatten().min()
     }
 
-    /// The oldest state that a load in progress still reads ([`View::load_before`](super::View::load_before)).
+    /// The oldest state that a load in progress still reads (`CommittedStateView::load_before`).
     pub fn reads_before(&self) -> Option<Seq> {
         self.in_bulk.first().map(|(as_of, _)| *as_of)
     }
@@ -306,49 +278,38 @@ impl Sessions {
         if std::mem::take(&mut self.has_new_master) {
             self.ask_for_turns_again(now, out);
         }
-        while let Some((at, conn)) = self.timers.first().copied() {
-            if at > now.mono_us {
-                break;
-            }
-            let session = self.sessions.get(&conn).expect("a timer has a session");
-            if let Some(WaitState::Turn { then, .. }) = session.waiting {
-                self.go_without_turn(conn, then, now, out);
-                continue;
-            }
-            if session.held_at.is_some() {
-                self.hold_no_longer(conn);
-                continue;
-            }
-            if let Some(WaitState::Mended(_)) = session.waiting {
-                let waited_ms = now.since_ms(session.waiting_since);
-                self.close(conn, CloseReason::Damaged { waited_ms }, out);
-                continue;
-            }
-            if session.waiting.is_none()
-                && now.since_ms(session.last_input) < self.limits.command_max_ms
-            {
-                self.check_arrival_rate(conn, now, out);
-                continue;
-            }
-            let what = match &session.waiting {
-                None => None,
-                Some(WaitState::Commit(_)) => Some("a commit"),
-                Some(WaitState::NewOids { .. }) => Some("a request for oids"),
-                Some(WaitState::Prefetch(_)) => Some("a read of this node's disk"),
-                Some(_) => Some("a sync"),
-            };
-            if what == Some("a commit") && mutant!(UnknownSaidAsDone) {
-                let bytes = Bytes::from_static(&[super::wire::OKAY]);
-                out.push(SessionAction::Send { conn, bytes });
-            }
-            let reason = match what {
-                Some(what) => {
-                    CloseReason::Unanswered { what, waited_ms: now.since_ms(session.waiting_since) }
-                }
-                None => CloseReason::Stalled(now.since_ms(session.last_input)),
-            };
-            self.close(conn, reason, out);
+        while let Some(&(due_us, conn)) = self.timers.first()
+            && due_us <= now.mono_us
+        {
+            self.on_session_timeout(conn, now, out);
         }
+    }
+
+    fn on_session_timeout(&mut self, conn: ConnId, now: Now, out: &mut Vec<SessionAction>) {
+        let session = self.sessions.get(&conn).expect("a timer has a session");
+        let waited_ms = now.since_ms(session.waiting_since);
+        let silent_ms = now.since_ms(session.last_input);
+        let unanswered = |what| CloseReason::Unanswered { what, waited_ms };
+        let reason = match session.waiting {
+            Some(WaitState::Turn { then, .. }) => {
+                return self.go_without_turn(conn, then, now, out);
+            }
+            _ if session.held_at.is_some() => return self.hold_no_longer(conn),
+            None if silent_ms < self.limits.command_max_ms => {
+                return self.check_arrival_rate(conn, now, out);
+            }
+            None => CloseReason::Stalled(silent_ms),
+            Some(WaitState::Mended(_)) => CloseReason::Damaged { waited_ms },
+            Some(WaitState::Commit(_)) => unanswered("a commit"),
+            Some(WaitState::NewOids { .. }) => unanswered("a request for oids"),
+            Some(WaitState::Prefetch(_)) => unanswered("a read of this node's disk"),
+            Some(_) => unanswered("a sync"),
+        };
+        if matches!(session.waiting, Some(WaitState::Commit(_))) && mutant!(UnknownSaidAsDone) {
+            let bytes = Bytes::from_static(&[super::wire::OKAY]);
+            out.push(SessionAction::Send { conn, bytes });
+        }
+        self.close(conn, reason, out);
     }
 
     /// Checks `command_bytes_per_s_min` for a command that has been incomplete for `command_max_ms`.
@@ -361,8 +322,7 @@ impl Sessions {
             return self.retime(conn);
         }
         let what = format!("{arrived} bytes of a command in {ms} ms");
-        let reason = CloseReason::Limit { name: "command_bytes_per_s_min", limit, what };
-        self.close(conn, reason, out);
+        self.close(conn, CloseReason::exceeded("command_bytes_per_s_min", limit, what), out);
     }
 
     /// Updates the memory counted for the session, and sets its only timer for what it does now.
@@ -394,7 +354,11 @@ impl Sessions {
         }
     }
 
-    /// A new, unique request id.
+    /// Sends a request whose answer no session waits for.
+    pub(super) fn notify_master(&mut self, ask: RequestToMaster, out: &mut Vec<SessionAction>) {
+        out.push(SessionAction::Ask { id: self.new_id(), ask });
+    }
+
     pub fn new_id(&mut self) -> u64 {
         self.last_id += 1;
         self.last_id
@@ -440,19 +404,18 @@ impl Sessions {
             return;
         }
         let open = self.sessions.iter().filter(|(_, session)| !session.closed);
-        // Among equals, the newest one.
-        let Some((most, session)) = open.max_by_key(|(_, session)| session.counted) else { return };
-        let most = *most;
-        let held = session.counted;
-        let reason = CloseReason::Limit {
-            name: "clients_bytes_max",
-            limit: self.limits.clients_bytes_max,
-            what: format!(
-                "{} bytes are used for all clients, most of them for this one: {held}",
-                self.held_bytes
-            ),
+        // Of sessions with equal memory, the newest one is closed.
+        let Some((&largest, session)) = open.max_by_key(|(_, session)| session.counted) else {
+            return;
         };
-        self.close(most, reason, out);
+        let held = session.counted;
+        let what = format!(
+            "{} bytes are used for all clients, most of them for this one: {held}",
+            self.held_bytes
+        );
+        let limit = self.limits.clients_bytes_max;
+        let reason = CloseReason::exceeded("clients_bytes_max", limit, what);
+        self.close(largest, reason, out);
     }
 
     pub(super) fn close(
@@ -461,47 +424,37 @@ impl Sessions {
         reason: CloseReason,
         out: &mut Vec<SessionAction>,
     ) {
-        if self.sessions.get(&conn).is_some_and(|session| !session.closed) {
+        if self.is_open(conn) {
             out.push(SessionAction::Close { conn, reason });
-            self.leave(conn, out);
+            self.closed(conn, out);
         }
     }
 
-    /// Closes the session. It remains only if the outcome of its commit is not known.
-    fn leave(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
-        let Some(session) = self.sessions.get_mut(&conn).filter(|session| !session.closed) else {
+    /// Ends the session of a connection that the client or this node has closed. The session remains only if the
+    /// outcome of its commit is not known.
+    pub fn closed(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
+        let Some(session) = open_session(&mut self.sessions, conn) else {
             return;
         };
         session.closed = true;
         session.buffer = BytesMut::new();
         let generation = session.invalid.generation();
-        let unsettled = match &session.waiting {
-            // The commit is stored, and the client that should be told is gone.
-            Some(WaitState::Commit(CommitInFlight {
-                id,
-                bytes,
-                seq: Some(seq),
-                said: false,
-                ..
-            })) => {
-                self.settling.remove(&(*seq, conn));
-                self.requests.remove(id);
-                self.commit_bytes -= bytes;
-                false
-            }
-            Some(WaitState::Commit(_)) => true,
+        let mut awaits_outcome = false;
+        match &session.waiting {
+            Some(WaitState::Commit(commit)) => match commit.seq {
+                // The commit is stored, and the client that should be told is gone.
+                Some(seq) if !commit.said => {
+                    self.settling.remove(&(seq, conn));
+                    self.requests.remove(&commit.id);
+                    self.commit_bytes -= commit.bytes;
+                }
+                _ => awaits_outcome = true,
+            },
             Some(WaitState::NewOids { id, .. } | WaitState::FirstRoot { id }) => {
                 self.requests.remove(id);
-                false
             }
-            Some(WaitState::Visible(seq, _)) => {
-                self.visible.remove(&(*seq, conn));
-                false
-            }
-            Some(WaitState::Mended(_)) => {
-                self.damaged.remove(&conn);
-                false
-            }
+            Some(WaitState::Visible(seq, _)) => _ = self.visible.remove(&(*seq, conn)),
+            Some(WaitState::Mended(_)) => _ = self.damaged.remove(&conn),
             Some(
                 WaitState::Sync(_)
                 | WaitState::Turn { .. }
@@ -510,8 +463,8 @@ impl Sessions {
                 | WaitState::Prefetch(_)
                 | WaitState::Commands,
             )
-            | None => false,
-        };
+            | None => {}
+        }
         if let Some(bulk) = session.waiting.as_ref().and_then(WaitState::bulk) {
             self.in_bulk.remove(&(bulk.as_of, conn));
         }
@@ -522,23 +475,21 @@ impl Sessions {
         if self.live == 0 {
             self.log.forget();
         }
-        if !unsettled {
+        if !awaits_outcome {
             self.forget(conn, out);
         }
         self.announce(out);
     }
 
-    /// The newest transaction that was shown to sessions.
     pub fn newest_visible_seq(&self) -> Seq {
         self.log.last()
     }
 
     /// Closes the sessions that are between two commands. So no client is left in doubt about a commit.
     pub fn send_away(&mut self, reason: &CloseReason, out: &mut Vec<SessionAction>) {
-        let idle = self
-            .sessions
-            .iter()
-            .filter(|(_, session)| session.waiting.is_none() && session.commit_base.is_none());
+        let is_idle =
+            |session: &Session| session.waiting.is_none() && session.commit_base.is_none();
+        let idle = self.sessions.iter().filter(|(_, session)| is_idle(session));
         let idle: Vec<ConnId> = idle.map(|(conn, _)| *conn).collect();
         idle.into_iter().for_each(|conn| self.close(conn, reason.clone(), out));
     }
@@ -579,11 +530,7 @@ impl Sessions {
         self.held_bytes -= session.counted;
         assert!(session.closed, "session {conn} is open");
         if session.held_oids {
-            let id = self.new_id();
-            out.push(SessionAction::Ask {
-                id,
-                ask: RequestToMaster::FreeSession { session: conn.0 },
-            });
+            self.notify_master(RequestToMaster::FreeSession { session: conn.0 }, out);
         }
     }
 }

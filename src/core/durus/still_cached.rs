@@ -63,8 +63,7 @@ impl Sessions {
         } else if survey.oids.serialized_size() <= BYTES_MAX {
             let cached = RemovedOidsStillCached { generation, oids: survey.oids };
             self.still_cached = Some(cached.clone());
-            let id = self.new_id();
-            out.push(SessionAction::Ask { id, ask: RequestToMaster::StillCached(cached) });
+            self.notify_master(RequestToMaster::StillCached(cached), out);
         }
     }
 }

@@ -194,17 +194,17 @@ impl Sessions {
             self.note_attempt_turn(conn, now);
         }
         let session = self.sessions.get_mut(&conn).expect("each request has a session");
-        let shown = self.log.last();
+        let visible_seq = self.log.last();
         if then == CommandAwaitingTurn::Sync {
             // The client will load objects, so the changes must be visible.
             session.retry_after = session.retry_after.max(grant.seq);
             self.sync(conn, CommandAwaitingSeq::Sync, now, out);
-        } else if grant.seq <= shown || grant.tail.is_some() {
-            let tail = if grant.seq <= shown { None } else { grant.tail.clone() };
+        } else if grant.seq <= visible_seq || grant.tail.is_some() {
+            let tail = if grant.seq <= visible_seq { None } else { grant.tail.clone() };
             self.answer_commit(conn, tail, now, out);
             return self.run(conn, now, view, out);
         } else {
-            session.held_at = Some(shown);
+            session.held_at = Some(visible_seq);
             self.wait_until_visible(conn, grant.seq, now);
         }
         self.retime(conn);

@@ -152,7 +152,7 @@ impl<A> TurnQueue<A> {
         self.retain(|known| known.session != session || known.id > id);
     }
 
-    /// Like `end`, but an attempt turn continues.
+    /// Like `end_turn_of_session`, but an attempt turn continues.
     pub fn end_commit_turn(&mut self, session: SessionKey, id: u64) {
         self.retain(|known| {
             known.session != session || known.id > id || known.request.kind == TurnKind::Attempt

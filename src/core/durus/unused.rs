@@ -20,11 +20,10 @@ use crate::types::Oid;
 /// The oids that one session was given and has not used in a stored commit.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct UnusedOids {
-    /// All unused oids of the session.
     held: RoaringTreemap,
-    /// Subset of `held`: new oids of the newest commit with data, if it was refused.
+    /// Subset of `all_oids`: new oids of the newest commit with data, if it was refused.
     refused: RoaringTreemap,
-    /// Subset of `held`: new oids of earlier refused commits, without those that a later commit contained.
+    /// Subset of `all_oids`: new oids of earlier refused commits, without those that a later commit contained.
     forgotten: RoaringTreemap,
 }
 
@@ -57,12 +56,10 @@ impl UnusedOids {
         &self.held
     }
 
-    /// Records that the master has given these oids to the session.
     pub fn given(&mut self, oids: &[Oid]) {
         self.held.extend(oids.iter().map(|oid| oid.0));
     }
 
-    /// Records that the client sends a commit with these records.
     pub fn tried(&mut self, records: &[(Oid, Bytes)]) {
         self.forgotten |= std::mem::take(&mut self.refused);
         for (oid, _) in records {
@@ -70,14 +67,12 @@ impl UnusedOids {
         }
     }
 
-    /// Records that the commit with these records is stored.
     pub fn stored(&mut self, records: &[(Oid, Bytes)]) {
         for (oid, _) in records {
             self.held.remove(oid.0);
         }
     }
 
-    /// Records that the commit with these records was refused.
     pub fn refused(&mut self, records: &[(Oid, Bytes)]) {
         let oids = records.iter().map(|(oid, _)| *oid);
         // The root's oid is not forgotten: a client that asks for any oid must not get it.

@@ -24,21 +24,20 @@ const WAITING: u8 = b'W';
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientThread(pub u32);
 
+pub(super) fn is_thread_marker(oid: Oid) -> bool {
+    oid.0 >> 32 == MARKER_PREFIX
+}
+
 impl Sessions {
-    /// Answers the load if it is that of a thread marker. Returns whether it did.
     pub(super) fn answer_thread_marker(
         &mut self,
         conn: ConnId,
         oid: Oid,
         out: &mut Vec<SessionAction>,
-    ) -> bool {
-        if oid.0 >> 32 != MARKER_PREFIX {
-            return false;
-        }
+    ) {
         let session = self.sessions.get_mut(&conn).expect("an open session");
         session.thread = Some(ClientThread(oid.0 as u32));
         session.send(conn, Bytes::from_static(&[ACCEPTED]), out);
-        true
     }
 
     /// Handles the answer that the request with this id still waits for a turn.

@@ -67,34 +67,24 @@ pub fn take_command(
 ) -> Result<Option<Command>, CloseReason> {
     let Some(&byte) = buffer.first() else { return Ok(None) };
     let body = &buffer[1..];
-    let (command, len) = match byte {
-        b'V' => match be32(body) {
-            Some(version) => (Command::Version(version), 4),
-            None => return Ok(None),
-        },
-        b'N' => (Command::NewOids(1), 0),
-        b'M' => match body.first() {
-            Some(&count) => (Command::NewOids(count), 1),
-            None => return Ok(None),
-        },
-        b'L' => match be64(body) {
-            Some(oid) => (Command::Load(Oid(oid)), 8),
-            None => return Ok(None),
-        },
-        b'B' => match bulk(body, limits)? {
-            Some(oids) => {
-                let len = 4 + 8 * oids.len();
-                (Command::Bulk(oids), len)
-            }
-            None => return Ok(None),
-        },
-        b'S' => (Command::Sync, 0),
-        b'C' => (Command::Commit, 0),
-        b'P' => (Command::Pack, 0),
-        b'Q' => (Command::Quit, 0),
-        b'.' => (Command::Goodbye, 0),
+    // The command and the length of its arguments; None if they are incomplete.
+    let parsed = match byte {
+        b'V' => be32(body).map(|version| (Command::Version(version), 4)),
+        b'N' => Some((Command::NewOids(1), 0)),
+        b'M' => body.first().map(|count| (Command::NewOids(*count), 1)),
+        b'L' => be64(body).map(|oid| (Command::Load(Oid(oid)), 8)),
+        b'B' => bulk(body, limits)?.map(|oids| {
+            let len = 4 + 8 * oids.len();
+            (Command::Bulk(oids), len)
+        }),
+        b'S' => Some((Command::Sync, 0)),
+        b'C' => Some((Command::Commit, 0)),
+        b'P' => Some((Command::Pack, 0)),
+        b'Q' => Some((Command::Quit, 0)),
+        b'.' => Some((Command::Goodbye, 0)),
         other => return Err(CloseReason::UnknownCommand(other)),
     };
+    let Some((command, len)) = parsed else { return Ok(None) };
     buffer.advance(1 + len);
     Ok(Some(command))
 }
@@ -102,11 +92,9 @@ pub fn take_command(
 fn bulk(body: &[u8], limits: &Limits) -> Result<Option<Vec<Oid>>, CloseReason> {
     let Some(count) = be32(body) else { return Ok(None) };
     if count > limits.bulk_oids_max {
-        return Err(CloseReason::Limit {
-            name: "bulk_oids_max",
-            limit: limits.bulk_oids_max.into(),
-            what: format!("bulk load of {count} oids"),
-        });
+        let what = format!("bulk load of {count} oids");
+        let limit = limits.bulk_oids_max.into();
+        return Err(CloseReason::exceeded("bulk_oids_max", limit, what));
     }
     Ok(body[4..]
         .get(..8 * count as usize)
@@ -121,11 +109,9 @@ pub fn take_commit_data(
 ) -> Result<Option<Bytes>, CloseReason> {
     let Some(len) = be32(buffer) else { return Ok(None) };
     if u64::from(len) > limits.transaction_bytes_max {
-        return Err(CloseReason::Limit {
-            name: "transaction_bytes_max",
-            limit: limits.transaction_bytes_max,
-            what: format!("commit of {len} bytes"),
-        });
+        let what = format!("commit of {len} bytes");
+        let limit = limits.transaction_bytes_max;
+        return Err(CloseReason::exceeded("transaction_bytes_max", limit, what));
     }
     if buffer.len() < 4 + len as usize {
         return Ok(None);
@@ -143,18 +129,14 @@ pub fn split_records(data: &Bytes, limits: &Limits) -> Result<Vec<(Oid, Bytes)>,
     while at < data.len() {
         let (oid, record, next) = split_record(data, at).map_err(CloseReason::Malformed)?;
         if record.len() as u64 > limits.record_bytes_max {
-            return Err(CloseReason::Limit {
-                name: "record_bytes_max",
-                limit: limits.record_bytes_max,
-                what: format!("record of {} bytes for oid {oid}", record.len()),
-            });
+            let what = format!("record of {} bytes for oid {oid}", record.len());
+            let limit = limits.record_bytes_max;
+            return Err(CloseReason::exceeded("record_bytes_max", limit, what));
         }
         if records.len() == limits.objects_per_transaction_max {
-            return Err(CloseReason::Limit {
-                name: "objects_per_transaction_max",
-                limit: limits.objects_per_transaction_max as u64,
-                what: "commit of more objects".to_string(),
-            });
+            let what = "commit of more objects".to_string();
+            let limit = limits.objects_per_transaction_max as u64;
+            return Err(CloseReason::exceeded("objects_per_transaction_max", limit, what));
         }
         if !seen.insert(oid.0) {
             return Err(CloseReason::Malformed(MalformedCommitError::Twice(oid)));
