@@ -71,7 +71,6 @@ impl ProxyOidPool {
         Some(ask)
     }
 
-    /// Number of requests that wait.
     pub fn waiting(&self) -> usize {
         self.waiting.len()
     }
@@ -111,13 +110,8 @@ impl ProxyOidPool {
 
     /// The free oids, and the lent ones by session.
     pub fn save(&self) -> (Vec<Oid>, Vec<(u64, RoaringTreemap)>) {
-        (
-            self.free.clone().into(),
-            self.sessions
-                .iter()
-                .map(|(session, borrower)| (*session, borrower.lent.clone()))
-                .collect(),
-        )
+        let lent = self.sessions.iter().map(|(session, loan)| (*session, loan.lent.clone()));
+        (self.free.clone().into(), lent.collect())
     }
 
     pub fn restore(&mut self, free: Vec<Oid>, lent: Vec<(u64, RoaringTreemap)>) {
@@ -130,12 +124,11 @@ impl ProxyOidPool {
     /// A request for the master, if a session waits for more oids than are free.
     pub fn refill(&mut self, new_id: impl FnOnce() -> u64) -> Option<(u64, RequestToMaster)> {
         let is_due = !self.waiting.is_empty() && !self.can_give() && self.asked.is_none();
-        is_due.then(|| {
-            (
-                *self.asked.insert(new_id()),
-                RequestToMaster::NewOids { session: BLOCK_SESSION, count: self.size },
-            )
-        })
+        if !is_due {
+            return None;
+        }
+        let id = *self.asked.insert(new_id());
+        Some((id, RequestToMaster::NewOids { session: BLOCK_SESSION, count: self.size }))
     }
 
     pub fn has_asked(&self, id: u64) -> bool {
@@ -164,11 +157,15 @@ impl ProxyOidPool {
 impl SessionOidLoan {
     fn claim(&mut self, id: u64, commit: &ForwardedCommit) -> Vec<Oid> {
         if self.claim.0 != id {
-            let used = commit
-                .records
-                .iter()
-                .flat_map(|(oid, record)| shelf::refs(record).into_iter().flatten().chain([*oid]));
-            self.claim = (id, used.filter(|oid| self.lent.remove(oid.0)).collect());
+            let mut claimed = Vec::new();
+            for (oid, record) in commit.records.iter() {
+                for used in shelf::refs(record).into_iter().flatten().chain([*oid]) {
+                    if self.lent.remove(used.0) {
+                        claimed.push(used);
+                    }
+                }
+            }
+            self.claim = (id, claimed);
             if mutant!(ClaimedOidReturns) {
                 self.lent.extend(self.claim.1.iter().map(|oid| oid.0));
             }

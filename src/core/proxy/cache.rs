@@ -81,10 +81,8 @@ impl ProxyRecordCache {
 
     /// The objects to fetch together with `oid`.
     pub fn siblings(&self, oid: Oid) -> Vec<Oid> {
-        self.ahead
-            .as_ref()
-            .map(|ahead| ahead.borrow_mut().siblings(oid, |oid| self.contains(oid)))
-            .unwrap_or_default()
+        let Some(ahead) = &self.ahead else { return Vec::new() };
+        ahead.borrow_mut().siblings(oid, |oid| self.contains(oid))
     }
 
     fn note_use(&self, record: &[u8], was_ahead: bool) {
@@ -94,7 +92,7 @@ impl ProxyRecordCache {
     pub fn keep(&mut self, arrived: &LoadAnswer) {
         for (oid, Version { record, current }) in &arrived.objects {
             let is_ahead = arrived.only.is_some_and(|only| only != *oid);
-            if let Some(ahead) = self.ahead.as_mut().filter(|_| is_ahead) {
+            if is_ahead && let Some(ahead) = &mut self.ahead {
                 ahead.get_mut().on_fetched(record);
             }
             let current = *current || mutant!(CacheTakesReplaced);
@@ -107,9 +105,9 @@ impl ProxyRecordCache {
             }
         }
         while self.bytes > self.bytes_max {
-            self.bytes -= memory(
-                &self.records.get_mut().pop_lru().expect("the bytes are those of records").1.0,
-            );
+            let oldest = self.records.get_mut().pop_lru();
+            let (_, (record, _)) = oldest.expect("the bytes are those of records");
+            self.bytes -= memory(&record);
         }
     }
 
@@ -154,11 +152,8 @@ impl SessionCacheView<'_> {
         if let Some((_, why)) = arrived.failed.as_ref().filter(|(of, _)| *of == oid) {
             return Err(ReadError::Failed(why.clone()));
         }
-        let version = arrived
-            .objects
-            .get(&oid)
-            .filter(|version| fits(version))
-            .ok_or(ReadError::NotCached)?;
+        let version = arrived.objects.get(&oid).filter(|version| fits(version));
+        let version = version.ok_or(ReadError::NotCached)?;
         self.cache.misses.update(|count| count + 1);
         // A bulk load names all the objects that it wants, so it does not feed fetching ahead.
         if arrived.only.is_some() || arrived.objects.len() == 1 {

@@ -25,7 +25,6 @@ const ROUNDS_MAX: u64 = 16;
 /// Confirms syncs by asking the master and other voters directly.
 #[derive(Default)]
 pub struct SyncConfirmer {
-    /// The number of the newest round.
     number: u64,
     /// The rounds whose syncs are not answered yet, by number.
     rounds: BTreeMap<u64, SyncConfirmRound>,
@@ -33,7 +32,6 @@ pub struct SyncConfirmer {
     late: BTreeSet<LinkId>,
     /// The voters of the last complete round. Only a deliberate bug for tests (`mutants`) reads this.
     earlier_voters: Vec<Voter>,
-    /// How many rounds were completed.
     pub completed: u64,
 }
 
@@ -48,7 +46,6 @@ struct SyncConfirmRound {
     position: Option<MasterPosition>,
 }
 
-/// The stage that a round has reached.
 #[derive(Clone, Copy, PartialEq)]
 enum SyncRoundStage {
     /// The sync goes to the followed node at this time, in microseconds of the monotonic clock.
@@ -76,7 +73,7 @@ impl SyncConfirmRound {
     }
 
     fn stop_waiting_for(&mut self, link: LinkId) {
-        self.asked.retain(|asked| *asked != link);
+        self.asked.retain(|other| *other != link);
         if self.asked.is_empty() && matches!(self.stage, SyncRoundStage::Asking { .. }) {
             self.stage = SyncRoundStage::Asking { due_us: 0 };
         }
@@ -101,20 +98,18 @@ impl SyncConfirmer {
         let master = candidates.first().filter(|node| node.state.is_master)?;
         let chosen = candidates.get(..master.state.majority.max(1) as usize)?;
         let longest_us = chosen.iter().map(|node| node.round_trip_us).max()?;
-        let asked = Vec::from_iter(chosen.iter().map(|node| node.link));
+        let links = Vec::from_iter(chosen.iter().map(|node| node.link));
         self.number += 1;
         let due_us = now.mono_us + PATIENCE_ROUND_TRIPS * longest_us + PATIENCE_US;
-        self.rounds.insert(
-            self.number,
-            SyncConfirmRound {
-                request: request.clone(),
-                stage: SyncRoundStage::Asking { due_us },
-                asked: asked.clone(),
-                confirmed_by: std::mem::take(&mut self.earlier_voters),
-                position: None,
-            },
-        );
-        Some((self.number, asked))
+        let round = SyncConfirmRound {
+            request: request.clone(),
+            stage: SyncRoundStage::Asking { due_us },
+            asked: links.clone(),
+            confirmed_by: std::mem::take(&mut self.earlier_voters),
+            position: None,
+        };
+        self.rounds.insert(self.number, round);
+        Some((self.number, links))
     }
 
     /// Returns the answer to the sync if this reply completes it.

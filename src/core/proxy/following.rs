@@ -37,34 +37,29 @@ impl Proxy {
         }
         self.nodes.on_heard(link, self.now);
         let is_followed = self.nodes.followed() == Some(link);
-        let done = match message.kind {
+        match message.kind {
             Some(Kind::Pong(pong)) => {
                 self.nodes.on_pong(link, pong, self.now);
                 if self.nodes.is_counting() {
                     self.enrollment.sessions.begin_count();
                 }
                 self.choose_node();
-                return self
-                    .nodes
-                    .learn(self.now)
-                    .into_iter()
-                    .for_each(|link| self.close_unwanted(link));
+                for former_member in self.nodes.learn(self.now) {
+                    self.close_unwanted(former_member);
+                }
             }
             Some(Kind::ConfirmReply(reply)) => {
-                return self
-                    .confirmations
-                    .on_reply(link, reply)
-                    .into_iter()
-                    .for_each(|reply| self.on_reply(reply));
+                if let Some(answer) = self.confirmations.on_reply(link, reply) {
+                    self.on_reply(answer);
+                }
             }
-            None if is_followed => return self.nodes.progress.on_partial(),
+            None if is_followed => self.nodes.progress.on_partial(),
             Some(kind) if is_followed && message.incarnation == self.incarnation => {
-                self.on_followed(kind)
+                if let Err(why) = self.on_followed(kind) {
+                    self.close(link, &why);
+                }
             }
-            _ => Ok(()),
-        };
-        if let Err(why) = done {
-            self.close(link, &why);
+            _ => {}
         }
     }
 
@@ -72,8 +67,12 @@ impl Proxy {
         match kind {
             Kind::Feed(feed) => self.on_feed(feed)?,
             Kind::Loaded(loaded) if self.enrollment.loads.fits(&loaded) => self.on_loaded(loaded),
-            Kind::Piece(piece) if self.enrollment.loads.on_piece(&piece) => {
-                self.nodes.progress.on_loaded()
+            Kind::Piece(piece) => {
+                let fits = self.enrollment.loads.on_piece(&piece);
+                if !fits {
+                    return Err(LinkError::Unexpected);
+                }
+                self.nodes.progress.on_loaded();
             }
             Kind::RegisterReply(reply) if self.trial.is_some() => self.on_trial_reply(&reply),
             Kind::RegisterReply(reply) => self.on_register_reply(reply),
@@ -190,22 +189,19 @@ impl Proxy {
         let ProxyRegistration { id, index, position, .. } = &self.enrollment;
         let FeedPosition { seq, generation, chain, commit_id, proved_from, .. } =
             position.unwrap_or_default();
-        let name = self.setup.name.clone();
-        self.send(
-            link,
-            Kind::Follow(pb::Follow {
-                proxy: id.0,
-                enrolled: *index,
-                seq: seq.0,
-                generation: generation.0,
-                name,
-                chain: chain.map(wire::put_chain).unwrap_or_default(),
-                commit_id: commit_id.map(|id| id.0.to_vec().into()).unwrap_or_default(),
-                proved_from: proved_from.0,
-                knows_restores: true,
-                piece_bytes: self.setup.piece_bytes,
-            }),
-        );
+        let follow = pb::Follow {
+            proxy: id.0,
+            enrolled: *index,
+            seq: seq.0,
+            generation: generation.0,
+            name: self.setup.name.clone(),
+            chain: chain.map(wire::put_chain).unwrap_or_default(),
+            commit_id: commit_id.map(|id| id.0.to_vec().into()).unwrap_or_default(),
+            proved_from: proved_from.0,
+            knows_restores: true,
+            piece_bytes: self.setup.piece_bytes,
+        };
+        self.send(link, Kind::Follow(follow));
         self.ping(link);
     }
 
@@ -215,7 +211,10 @@ impl Proxy {
         self.confirmations.retain(|id| self.enrollment.sessions.outstanding(id));
         // Without a node to send it to, the sync is repeated later like any request.
         let overdue = self.confirmations.take_overdue(self.now);
-        let Some(link) = self.nodes.followed().filter(|_| self.trial.is_none()) else { return };
+        if self.trial.is_some() {
+            return;
+        }
+        let Some(link) = self.nodes.followed() else { return };
         if let Some(sync) = overdue {
             self.forward(link, sync);
         }
@@ -300,7 +299,8 @@ impl Proxy {
         if reply.enrolled == 0 {
             return self.on_forgotten();
         }
-        if std::mem::replace(&mut self.enrollment.index, reply.enrolled) == 0 {
+        self.enrollment.index = reply.enrolled;
+        if index == 0 {
             self.follow();
         }
         self.enrollment.requests.on_registered(epoch);
@@ -394,8 +394,8 @@ impl Proxy {
         }
         self.with_view(None, |sessions, now, view, actions| sessions.wake(now, view, actions));
         let ProxyRegistration { early, sessions, .. } = &mut self.enrollment;
-        let shown = sessions.newest_visible_seq();
-        let due: Vec<_> = early.extract_if(.., |_, (seq, _)| *seq <= shown).collect();
+        let visible_seq = sessions.newest_visible_seq();
+        let due: Vec<_> = early.extract_if(.., |_, (seq, _)| *seq <= visible_seq).collect();
         due.into_iter().for_each(|(_, (_, reply))| self.on_reply(reply));
         Ok(())
     }

@@ -45,6 +45,7 @@ pub enum HandoverError {
 }
 
 /// The inputs that the proxy holds back during a handover.
+#[derive(Default)]
 pub(super) struct HeldInputs {
     since: Now,
     inputs: Vec<Input>,
@@ -61,7 +62,7 @@ struct SavedProxy {
     origin: Bytes,
     epoch: Epoch,
     seq: Seq,
-    /// 0: there is no position, and `sent` has the clients that wait for one.
+    /// 0: there is no position, and `unread_client_input` has the clients that wait for one.
     generation: Generation,
     has_root: bool,
     free: Vec<Oid>,
@@ -112,20 +113,16 @@ impl Proxy {
         let learned = self.nodes.learned();
         let waits = own.sessions.save_waits();
         let notices = notices.collect();
-        let appendix =
+        let extension =
             SavedProxyExtension { chain, commit_id, proved_from, learned, waits, notices };
         let (free, lent) = own.block.save();
         let (origin, epoch) = self.nodes.cluster();
         let references = own.sessions.save_references();
         let threads = own.sessions.save_threads();
-        let id = own.id;
-        let enrolled = own.index;
-        let incarnation = self.incarnation;
-        let sessions = own.sessions.save();
         let saved = SavedProxy {
-            id,
-            enrolled,
-            incarnation,
+            id: own.id,
+            enrolled: own.index,
+            incarnation: self.incarnation,
             origin,
             epoch,
             seq,
@@ -133,14 +130,11 @@ impl Proxy {
             has_root,
             free,
             lent,
-            sessions,
+            sessions: own.sessions.save(),
             sent,
         };
-        Ok((
-            postcard::to_extend(&(&saved, appendix, references, threads), Vec::new())
-                .expect("writing to memory"),
-            saved.sent.into_keys().collect(),
-        ))
+        let bytes = postcard::to_extend(&(&saved, extension, references, threads), Vec::new());
+        Ok((bytes.expect("writing to memory"), saved.sent.into_keys().collect()))
     }
 
     /// Fails unless version 0.2.0, which cannot take over waiting clients, can continue from what [`Proxy::save`]
@@ -195,12 +189,8 @@ impl Proxy {
         own.sessions.restore_references(references);
         own.sessions.restore_threads(threads);
         for (id, ended) in notices {
-            own.requests.add(
-                id,
-                ended.map_or(RequestToMaster::Pack, |session| RequestToMaster::FreeSession {
-                    session,
-                }),
-            );
+            let free_session = ended.map(|session| RequestToMaster::FreeSession { session });
+            own.requests.add(id, free_session.unwrap_or(RequestToMaster::Pack));
         }
         proxy.with_view(None, |sessions, _, _, actions| sessions.restore_waits(waits, actions));
         Ok(proxy)
@@ -208,18 +198,9 @@ impl Proxy {
 
     pub(super) fn on_hold(&mut self, on: bool) {
         if on {
-            self.hold.get_or_insert(HeldInputs {
-                since: self.now,
-                inputs: Vec::new(),
-                bytes: 0,
-                is_answered: false,
-            });
-        } else {
-            self.hold
-                .take()
-                .into_iter()
-                .flat_map(|hold| hold.inputs)
-                .for_each(|input| self.on_client(input));
+            self.hold.get_or_insert(HeldInputs { since: self.now, ..HeldInputs::default() });
+        } else if let Some(hold) = self.hold.take() {
+            hold.inputs.into_iter().for_each(|input| self.on_client(input));
         }
     }
 
@@ -258,11 +239,8 @@ impl Proxy {
             })
         } else {
             // A new session would not know what the client has in its cache.
-            self.out.push(Action::ClientClose {
-                conn,
-                reason: "its session has ended".into(),
-                limit: None,
-            })
+            let reason = "its session has ended".into();
+            self.out.push(Action::ClientClose { conn, reason, limit: None })
         }
     }
 

@@ -17,6 +17,7 @@ const FAILURES_MAX: u32 = 32;
 const PIECES_PER_REPORT: u32 = 2;
 
 /// A request for object records that no node has answered yet.
+#[derive(Default)]
 struct PendingLoad {
     conn: ConnId,
     oids: Vec<Oid>,
@@ -30,20 +31,6 @@ struct PendingLoad {
     begun: Vec<u8>,
 }
 
-impl PendingLoad {
-    fn new(conn: ConnId, oids: Vec<Oid>, as_of: Seq) -> PendingLoad {
-        PendingLoad {
-            conn,
-            oids,
-            as_of,
-            failures: 0,
-            is_ahead: false,
-            is_optional: false,
-            begun: Vec::new(),
-        }
-    }
-}
-
 /// All loads that are not answered yet, by id.
 #[derive(Default)]
 pub struct PendingLoads {
@@ -54,13 +41,12 @@ pub struct PendingLoads {
     put_off: BTreeMap<u64, PendingLoad>,
     arrived_bytes: u64,
     reported_bytes: u64,
-
     unreported_pieces: u32,
 }
 
 impl PendingLoads {
     pub fn add(&mut self, conn: ConnId, oids: Vec<Oid>, as_of: Seq, is_ahead: bool) {
-        self.push(PendingLoad { is_ahead, ..PendingLoad::new(conn, oids, as_of) });
+        self.push(PendingLoad { conn, oids, as_of, is_ahead, ..PendingLoad::default() });
     }
 
     /// Requests objects that a client only reads ahead. A node sends a long record only if it is the first of a load.
@@ -68,7 +54,7 @@ impl PendingLoads {
     pub fn add_optional(&mut self, conn: ConnId, mut oids: Vec<Oid>, as_of: Seq) {
         oids.insert(0, MARKER);
         oids.truncate(OIDS_AT_ONCE);
-        self.push(PendingLoad { is_optional: true, ..PendingLoad::new(conn, oids, as_of) });
+        self.push(PendingLoad { conn, oids, as_of, is_optional: true, ..PendingLoad::default() });
     }
 
     fn push(&mut self, wanted: PendingLoad) {
@@ -80,11 +66,8 @@ impl PendingLoads {
         while self.sent.len() < LOADS_MAX {
             let (id, wanted) = self.unsent.pop_first()?;
             if sessions.is_open(wanted.conn) {
-                let load = pb::Load {
-                    id,
-                    seq: wanted.as_of.0,
-                    oids: wanted.oids.iter().map(|oid| oid.0).collect(),
-                };
+                let oids = wanted.oids.iter().map(|oid| oid.0).collect();
+                let load = pb::Load { id, seq: wanted.as_of.0, oids };
                 self.sent.insert(id, wanted);
                 return Some(load);
             }
@@ -107,11 +90,8 @@ impl PendingLoads {
 
     /// Whether all pieces that precede this answer have arrived.
     pub fn fits(&self, loaded: &pb::Loaded) -> bool {
-        loaded.offset == 0
-            || self
-                .sent
-                .get(&loaded.id)
-                .is_none_or(|wanted| wanted.begun.len() as u64 == loaded.offset)
+        let load = self.sent.get(&loaded.id);
+        loaded.offset == 0 || load.is_none_or(|load| load.begun.len() as u64 == loaded.offset)
     }
 
     pub fn on_loaded(&mut self, mut loaded: pb::Loaded) -> Option<(ConnId, LoadAnswer)> {
@@ -119,7 +99,9 @@ impl PendingLoads {
             loaded.objects.iter().map(|object| object.record.len() as u64).sum::<u64>();
         let mut wanted = self.sent.remove(&loaded.id)?;
         let mut begun = std::mem::take(&mut wanted.begun);
-        if let Some(first) = loaded.objects.first_mut().filter(|_| loaded.offset > 0) {
+        if loaded.offset > 0
+            && let Some(first) = loaded.objects.first_mut()
+        {
             begun.extend_from_slice(&first.record);
             first.record = begun.into();
         }
@@ -135,7 +117,7 @@ impl PendingLoads {
             }
             _ => None,
         };
-        let only = wanted.oids.first().copied().filter(|_| wanted.is_ahead);
+        let only = if wanted.is_ahead { wanted.oids.first().copied() } else { None };
         let objects = wanted.oids.into_iter().zip(loaded.objects).collect();
         Some((wanted.conn, LoadAnswer { as_of: Seq(loaded.seq), objects, failed, only }))
     }
@@ -151,12 +133,9 @@ impl PendingLoads {
         self.reported_bytes = 0;
     }
 
-    /// The id of the oldest load.
     pub fn oldest(&self) -> Option<u64> {
-        [&self.unsent, &self.sent, &self.put_off]
-            .into_iter()
-            .filter_map(|loads| loads.keys().next().copied())
-            .min()
+        let queues = [&self.unsent, &self.sent, &self.put_off];
+        queues.into_iter().filter_map(|loads| loads.keys().next().copied()).min()
     }
 
     /// Whether the arrived bytes must be reported to the node soon, so that it need not pause.

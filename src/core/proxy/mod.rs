@@ -97,7 +97,6 @@ pub struct Proxy {
     is_refused: bool,
     cache: ProxyRecordCache,
     confirmations: SyncConfirmer,
-    /// How many syncs went to the followed node.
     forwarded_syncs: u64,
     local_reads: StalenessTracker,
     /// See [`Proxy::allow_snapshot_reads`].
@@ -291,9 +290,8 @@ impl Proxy {
             sessions.wake(now, view, actions);
             sessions.run_queued_work(now, view, actions);
         });
-        if self.now.mono_us
-            >= self.nodes.due_us().map_or(self.check_due_us, |due_us| due_us.min(self.check_due_us))
-        {
+        let is_change_due = self.nodes.due_us().is_some_and(|due_us| self.now.mono_us >= due_us);
+        if self.now.mono_us >= self.check_due_us || is_change_due {
             self.check_due_us = self.now.mono_us + LOAD_AGAIN_MS * 1000;
             self.startup_queue.tick(&self.setup.limits, self.now, &mut self.out);
             self.enrollment.loads.ask_again();
@@ -364,7 +362,7 @@ impl Proxy {
                 Err(SessionAction::Prefetch { conn, mut oids, as_of, are_optional }) => {
                     // The first oid is requested even if it is cached: the session then needs an earlier version.
                     let first = oids.first().copied();
-                    let only = first.filter(|_| oids.len() == 1);
+                    let only = if oids.len() == 1 { first } else { None };
                     let is_present = position.is_some_and(|position| position.seq == as_of);
                     if is_present || self.snapshot_ms_max.is_none() {
                         oids.retain(|oid| Some(*oid) == first || !self.cache.contains(*oid));
@@ -382,9 +380,8 @@ impl Proxy {
                         RequestToMaster::Commit(_) => self.nodes.on_commit(self.now),
                         _ => {}
                     }
-                    if let Some(ask) =
-                        block.on_ask(id, ask, position.is_some_and(|position| position.has_root))
-                    {
+                    let has_root = position.is_some_and(|position| position.has_root);
+                    if let Some(ask) = block.on_ask(id, ask, has_root) {
                         requests.add(id, ask);
                     }
                 }

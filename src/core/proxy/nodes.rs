@@ -43,13 +43,12 @@ pub struct NodeSelector {
     followed: Option<usize>,
     /// The origin of the first node that was followed. Clients must never end up in another database.
     origin: Bytes,
-    /// `origin` was remembered from an earlier process, and no node has reported the same origin yet.
+    /// `cluster_origin` was remembered from an earlier process, and no node has reported the same origin yet.
     is_remembered: bool,
     /// When a configured node first answered while the proxy had not chosen its cluster yet.
     other_since: Option<Now>,
     /// Since when only nodes of another cluster are reached.
     stray_since: Option<Now>,
-    /// The learned nodes have changed.
     has_news: bool,
     /// The newest epoch that a node has reported.
     epoch: Epoch,
@@ -57,7 +56,6 @@ pub struct NodeSelector {
     older_since: Option<Now>,
     /// Since when another node is better, and for how many milliseconds that must last.
     worse: Option<(Now, u64)>,
-    /// When a client has last sent a commit.
     last_commit: Option<Now>,
     watch: FollowedNodeWatchdog,
     pub progress: AwaitedAnswerTimes,
@@ -78,7 +76,6 @@ struct KnownNode {
     avoided_until_us: u64,
 }
 
-/// The proxy's connection to a node.
 struct NodeConnection {
     id: LinkId,
     is_local: bool,
@@ -167,7 +164,7 @@ impl AwaitedAnswerTimes {
 
     fn check_starved(&mut self, pending: &OutstandingProxyRequests, newest: Seq, now: Now) {
         let [request, load] = pending.oldest;
-        let request = request.filter(|_| !pending.is_oldest_stored);
+        let request = if pending.is_oldest_stored { None } else { request };
         let awaited = [request, load, (pending.seq < newest).then_some(pending.seq.0)];
         for (unchanged, awaited) in self.unchanged.iter_mut().zip(awaited) {
             *unchanged = awaited
@@ -191,19 +188,15 @@ impl AwaitedAnswerTimes {
         }
         self.extra_ms = pending.commit_bytes / BYTES_PER_MS;
         let [request, load] = pending.oldest;
-        self.answer =
-            self.answer.or(Some(now)).filter(|_| request.is_some() || !pending.is_registered);
-        self.record = self.record.or(Some(now)).filter(|_| load.is_some());
-        self.feed = [self.feed, Some((newest, now))]
-            .into_iter()
-            .flatten()
-            .find(|(seq, _)| *seq > pending.seq);
+        let awaits_answer = request.is_some() || !pending.is_registered;
+        self.answer = awaits_answer.then(|| self.answer.unwrap_or(now));
+        self.record = load.is_some().then(|| self.record.unwrap_or(now));
+        let mut owed = [self.feed, Some((newest, now))].into_iter().flatten();
+        self.feed = owed.find(|(seq, _)| *seq > pending.seq);
         let limit_ms = (NODE_STUCK_MS + self.extra_ms + self.commit_ms)
             << self.in_vain.min(STUCK_DOUBLINGS_MAX);
-        [self.answer, self.record, self.feed.map(|(_, since)| since)]
-            .into_iter()
-            .flatten()
-            .any(|since| now.since_ms(since) >= limit_ms)
+        let waits = [self.answer, self.record, self.feed.map(|(_, since)| since)];
+        waits.into_iter().flatten().any(|since| now.since_ms(since) >= limit_ms)
     }
 }
 
@@ -265,8 +258,7 @@ impl NodeSelector {
             .map(KnownNode::state);
         let older = state.filter(|state| state.hears_master).map(|state| Epoch(state.epoch));
         self.older_since = older.and(self.older_since.or(Some(now)));
-        older
-            .filter(|_| self.older_since.is_some_and(|since| now.since_ms(since) >= OLDER_EPOCH_MS))
+        if now.since_ms(self.older_since?) >= OLDER_EPOCH_MS { older } else { None }
     }
 
     /// Records a new link. Returns false if the link is not wanted, because its node was removed in the meantime.
@@ -278,14 +270,15 @@ impl NodeSelector {
         true
     }
 
-    /// Records that a link was closed. `choose` must be called next.
+    /// Records that a link was closed. `choose_node_to_follow` must be called next.
     pub fn on_closed(&mut self, link: LinkId) {
         if let Some(node) = self.at(link) {
             node.link = None;
         }
     }
 
-    /// Handles a pulse, which shows that the node's process runs. Its core may still hang, so `heard` is not updated.
+    /// Handles a pulse, which shows that the node's process runs. Its core may still hang, so `last_heard_time` is not
+    /// updated.
     pub fn on_busy(&mut self, link: LinkId, now: Now) {
         self.watch.on_sign(link, now);
     }
@@ -322,11 +315,8 @@ impl NodeSelector {
     }
 
     pub fn dead_link(&self, now: Now) -> Option<LinkId> {
-        self.all
-            .iter()
-            .flat_map(|node| &node.link)
-            .find(|link| now.since_ms(link.heard) >= LINK_SILENT_MS)
-            .map(|link| link.id)
+        let mut links = self.all.iter().flat_map(|node| &node.link);
+        links.find(|link| now.since_ms(link.heard) >= LINK_SILENT_MS).map(|link| link.id)
     }
 
     pub fn followed(&self) -> Option<LinkId> {
@@ -346,9 +336,9 @@ impl NodeSelector {
         let candidate = |node: &KnownNode| {
             let link = node.link.as_ref()?;
             let state = node.state();
-            let round_trip_us =
-                link.round_trip_us.filter(|_| state.confirms && state.epoch == epoch.0)?;
-            Some(ConfirmCandidate { link: link.id, state, round_trip_us })
+            let round_trip_us = link.round_trip_us?;
+            let confirms = state.confirms && state.epoch == epoch.0;
+            confirms.then_some(ConfirmCandidate { link: link.id, state, round_trip_us })
         };
         let mut candidates = Vec::from_iter(working.filter_map(candidate));
         candidates.sort_by_key(|node| (!node.state.is_master, node.round_trip_us));
@@ -380,16 +370,13 @@ impl NodeSelector {
         };
         let silent_ms = (NODE_SILENT_MS << self.progress.in_vain.min(SILENT_DOUBLINGS_MAX))
             + self.progress.extra_ms;
+        let origin = &node.pong.origin;
+        let is_other_cluster =
+            !self.origin.is_empty() && !origin.is_empty() && *origin != self.origin;
+        let unheard_ms = now.since_ms(link.heard).max(node.pong.unheard_ms);
         match node.state() {
-            _ if !self.origin.is_empty()
-                && !node.pong.origin.is_empty()
-                && node.pong.origin != self.origin =>
-            {
-                NodeSuitability::OtherCluster
-            }
-            _ if now.since_ms(link.heard).max(node.pong.unheard_ms) >= silent_ms => {
-                NodeSuitability::Silent
-            }
+            _ if is_other_cluster => NodeSuitability::OtherCluster,
+            _ if unheard_ms >= silent_ms => NodeSuitability::Silent,
             _ if self.watch.is_overdue(link.id) => NodeSuitability::Silent,
             state if !state.serves => NodeSuitability::NotServing,
             state if !state.hears_master || state.epoch < self.epoch.0 => NodeSuitability::NoMaster,
@@ -432,20 +419,23 @@ impl NodeSelector {
     }
 
     /// Checks whether the followed node still answers; to be called after every input. If the result is
-    /// `WatchAction::Ask`, the caller must ping that node. After any other action, it must call `choose`.
+    /// `WatchAction::Ask`, the caller must ping that node. After any other action, it must call
+    /// `choose_node_to_follow`.
     pub fn watch(&mut self, clients_wait: bool, now: Now) -> Option<WatchAction> {
         let sends_busy = self.followed.is_some_and(|at| self.all[at].pong.sends_busy);
         // If the last change of the node has not helped, the quick check is off, and only the longer timeouts apply.
         let is_urgent = clients_wait && self.progress.in_vain == 0;
-        self.watch.look(self.followed().filter(|_| sends_busy), is_urgent, now)
+        let watched = if sends_busy { self.followed() } else { None };
+        self.watch.look(watched, is_urgent, now)
     }
 
-    /// When `watch` must be called, in microseconds of the monotonic clock.
+    /// When `poll_watchdog` must be called, in microseconds of the monotonic clock.
     pub fn watch_due_us(&self) -> Option<u64> {
         self.watch.due_us()
     }
 
-    /// When `choose` will change the node unless something happens, in microseconds of the monotonic clock.
+    /// When `choose_node_to_follow` will change the node unless something happens, in microseconds of the monotonic
+    /// clock.
     pub fn due_us(&self) -> Option<u64> {
         self.worse.map(|(since, ms)| since.mono_us + ms * 1000)
     }
@@ -499,10 +489,8 @@ impl NodeSelector {
     }
 
     fn follow(&mut self, at: usize, now: Now) -> ChosenNode {
-        let before = self
-            .followed
-            .replace(at)
-            .map(|old| (&self.all[old].pong.name, self.health(&self.all[old], now)));
+        let before = self.followed.replace(at).map(|old| &self.all[old]);
+        let before = before.map(|node| (&node.pong.name, self.health(node, now)));
         let why = match before {
             None => "it has answered first".to_owned(),
             Some((name, NodeSuitability::Fit)) => {
@@ -510,10 +498,9 @@ impl NodeSelector {
             }
             Some((name, health)) => format!("{name}: {}", health.text()),
         };
-        self.progress.in_vain += u32::from(matches!(
-            before,
-            Some((_, NodeSuitability::Silent | NodeSuitability::Avoided(_)))
-        ));
+        if let Some((_, NodeSuitability::Silent | NodeSuitability::Avoided(_))) = before {
+            self.progress.in_vain += 1;
+        }
         self.progress.restart();
         self.changes += 1;
         ChosenNode { name: self.all[at].pong.name.clone(), why }

@@ -22,14 +22,12 @@ pub(super) struct EpochResetProbe {
 impl Proxy {
     /// Begins, repeats or ends the probe for a reset.
     pub(super) fn poll_trial(&mut self) {
-        let older = self
-            .nodes
-            .older_epoch(self.now)
-            .filter(|_| !matches!(self.stage, ProxyLifecycle::Leaving(_)));
+        let older = self.nodes.older_epoch(self.now);
+        let older = if matches!(self.stage, ProxyLifecycle::Leaving(_)) { None } else { older };
         if self.trial.as_ref().is_some_and(|trial| Some(trial.epoch) != older) {
             return self.resume();
         }
-        let (Some(epoch), Some(link)) = (older, self.nodes.followed()) else { return };
+        let Some((epoch, link)) = older.zip(self.nodes.followed()) else { return };
         let id = self.enrollment.next_id().0;
         if self.trial.is_none() {
             self.incarnation += 1;
@@ -54,7 +52,9 @@ impl Proxy {
         // Otherwise the cluster would wait for the old enrollment until it expires.
         let id = self.enrollment.id.0;
         let enrolled = self.enrollment.index;
-        if let Some(link) = self.nodes.followed().filter(|_| enrolled != 0) {
+        if enrolled != 0
+            && let Some(link) = self.nodes.followed()
+        {
             self.incarnation += 1;
             self.send(link, Kind::Follow(Follow { proxy: id, ..Follow::default() }));
             self.register_without_sessions(link, epoch, id, enrolled);

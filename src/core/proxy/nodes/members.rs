@@ -39,7 +39,7 @@ impl NodeSelector {
         self.all.iter().filter(|node| node.is_learned).map(|node| node.address.clone()).collect()
     }
 
-    /// The origin and `learned`, if that has changed since the last call.
+    /// The origin and `learned_addresses`, if that has changed since the last call.
     pub fn take_news(&mut self) -> Option<(Bytes, Vec<String>)> {
         std::mem::take(&mut self.has_news).then(|| (self.origin.clone(), self.learned()))
     }
@@ -61,8 +61,8 @@ impl NodeSelector {
         }
     }
 
-    /// Adopts the members that the nodes have reported. Returns the links to former members; `choose` must be called
-    /// next.
+    /// Adopts the members that the nodes have reported. Returns the links to former members; `choose_node_to_follow`
+    /// must be called next.
     pub fn learn(&mut self, now: Now) -> Vec<LinkId> {
         let is_ours = |node: &&KnownNode| {
             node.link.is_some() && !self.origin.is_empty() && node.pong.origin == self.origin
@@ -72,8 +72,8 @@ impl NodeSelector {
         let (members, mut wanted): (Vec<_>, BTreeSet<String>) = match believed {
             Some(node) => (node.members.iter().collect(), BTreeSet::new()),
             None => {
-                let told = self.all.iter().filter(is_ours).flat_map(|node| &node.members);
-                (told.collect(), self.learned().into_iter().collect())
+                let reported = self.all.iter().filter(is_ours).flat_map(|node| &node.members);
+                (reported.collect(), self.learned().into_iter().collect())
             }
         };
         // The list may have another address of the same node.
@@ -99,7 +99,7 @@ impl NodeSelector {
         let best = self.all.iter().map(|node| self.health(node, now)).min();
         let meets_only_others = best == Some(NodeSuitability::OtherCluster)
             || is_refused && best == Some(NodeSuitability::NotConnected);
-        self.stray_since = self.stray_since.or(Some(now)).filter(|_| meets_only_others);
+        self.stray_since = meets_only_others.then(|| self.stray_since.unwrap_or(now));
     }
 
     /// Whether the proxy has reached only another cluster for longer than a restart of its own cluster would take.

@@ -53,9 +53,11 @@ impl FollowedNodeWatchdog {
         clients_wait: bool,
         now: Now,
     ) -> Option<WatchAction> {
-        let is_same = std::mem::replace(&mut self.watched, followed) == followed;
-        self.silent_since =
-            clients_wait.then(|| self.silent_since.filter(|_| is_same).unwrap_or(now));
+        if self.watched != followed {
+            self.silent_since = None;
+        }
+        self.watched = followed;
+        self.silent_since = clients_wait.then(|| self.silent_since.unwrap_or(now));
         self.watch.set_master(followed.map(|link| NodeId(link.0)), now);
         let link = followed.filter(|link| !self.is_overdue(*link))?;
         self.watch.on_busy(NodeId(link.0));
@@ -70,7 +72,7 @@ impl FollowedNodeWatchdog {
         Some(finding)
     }
 
-    /// When `look` must be called, in microseconds of the monotonic clock.
+    /// When `poll_followed_node` must be called, in microseconds of the monotonic clock.
     pub(super) fn due_us(&self) -> Option<u64> {
         self.silent_since.and(self.watch.due_us())
     }
