@@ -108,9 +108,11 @@ pub fn conf_state(voters: &[NodeId], learners: &[NodeId]) -> eraftpb::ConfState 
         numbers.sort_unstable();
         numbers
     };
-    let voters = numbers(voters);
-    let learners = numbers(learners);
-    eraftpb::ConfState { voters, learners, ..Default::default() }
+    eraftpb::ConfState {
+        voters: numbers(voters),
+        learners: numbers(learners),
+        ..Default::default()
+    }
 }
 
 /// The members of a snapshot; None if it has no voters, or was taken during a change in two steps, which packmaster
@@ -233,12 +235,14 @@ fn check_snapshot(snapshot: &RaftSnapshot, message: &RaftMessage) -> Result<(), 
     }
     // raft-rs ignores a snapshot without its receiver, and the sender would repeat it for ever.
     let members = snapshot.conf_state.as_ref().and_then(plain_members);
-    let is_member = |id: u64| {
-        members
-            .as_ref()
-            .is_some_and(|members| members.voters.contains(&id) || members.learners.contains(&id))
+    let has_receiver = |members: &eraftpb::ConfState| {
+        members.voters.contains(&message.to) || members.learners.contains(&message.to)
     };
-    if is_member(message.to) { Ok(()) } else { Err(MessageError::OtherMembers(members)) }
+    if members.as_ref().is_some_and(has_receiver) {
+        Ok(())
+    } else {
+        Err(MessageError::OtherMembers(members))
+    }
 }
 
 /// Converts a message of raft-rs for sending. An empty snapshot is left out.

@@ -28,7 +28,7 @@ use std::cmp::Reverse;
 use std::mem;
 
 use bytes::Bytes;
-use packmaster_proto::control::{RaftHardState, RaftMessage, RaftRecord};
+use packmaster_proto::control::{RaftMessage, RaftRecord};
 use raft::eraftpb::{
     ConfChange, ConfChangeType, ConfState, Message, MessageType, Snapshot, SnapshotMetadata,
 };
@@ -56,7 +56,6 @@ const UNCOMMITTED_SIZE_MAX: u64 = 16 << 20;
 const COMMAND_SIZE_MAX: usize = 1 << 20;
 /// The type of a leader's heartbeat in a `RaftMessage`.
 pub const HEARTBEAT: u32 = MessageType::MsgHeartbeat as u32;
-/// Ticks between a leader's heartbeats.
 const HEARTBEAT_TICKS: usize = 1;
 
 /// The start of the error text for a membership change that may succeed shortly. `ctl` recognises it, also from 0.2.0.
@@ -65,7 +64,7 @@ pub const BUSY: &str = "another decision is under way";
 /// Why Raft did not take a command or a message, or could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum DriverError {
-    #[error("propose: this node is not the Raft leader; that is {}", name(.leader))]
+    #[error("propose: this node is not the Raft leader; that is {}", leader_text(.leader))]
     NotLeader { leader: Option<NodeId> },
     #[error("{BUSY}")]
     Busy,
@@ -93,7 +92,7 @@ pub enum DriverError {
     Start(String),
 }
 
-fn name(leader: &Option<NodeId>) -> String {
+fn leader_text(leader: &Option<NodeId>) -> String {
     leader.map_or("unknown".into(), |leader| format!("node {leader}"))
 }
 
@@ -231,8 +230,7 @@ impl Driver {
             self.node.apply_conf_change(&change).expect("one member, and at least one voter stays");
         }
         if self.is_leader() && !self.members.voters.contains(&self.id) {
-            let term = self.term();
-            self.node.raft.become_follower(term, 0);
+            self.node.raft.become_follower(self.node.raft.term, 0);
         }
     }
 
@@ -284,7 +282,7 @@ impl Driver {
         let is_member = self.members.voters.contains(&from)
             || self.members.learners.contains(&from)
             || from > self.last_member.0
-            || (claimed && self.node.raft.raft_log.last_index() == 0);
+            || (claimed && self.last_index() == 0);
         if from == self.id || !is_member {
             return Err(refused("it is not one of the other members".to_owned()));
         }
@@ -300,9 +298,7 @@ impl Driver {
 
     /// Whether the message asks for a vote, or tells this node to start an election.
     pub fn is_about_votes(message: &RaftMessage) -> bool {
-        [MessageType::MsgRequestVote, MessageType::MsgRequestPreVote, MessageType::MsgTimeoutNow]
-            .iter()
-            .any(|kind| *kind as u32 == message.msg_type)
+        asks_for_vote(message) || message.msg_type == MessageType::MsgTimeoutNow as u32
     }
 
     /// Appends a command to the log. It is committed only when `poll` returns it.
@@ -345,7 +341,7 @@ impl Driver {
 
     /// Whether this node has never voted nor stored an entry, as far as its log knows.
     pub fn is_blank(&self) -> bool {
-        self.term() == 0 && self.node.raft.raft_log.last_index() == 0
+        self.term() == 0 && self.last_index() == 0
     }
 
     /// Index of the last entry that `poll` has returned.
@@ -353,14 +349,13 @@ impl Driver {
         self.applied
     }
 
-    /// Index of the last entry in the log.
     pub(crate) fn last_index(&self) -> u64 {
         self.node.raft.raft_log.last_index()
     }
 
     /// Whether this node is leader and has applied its whole log. If it is the only voter, no decision is missing then.
     pub fn is_up_to_date(&self) -> bool {
-        self.is_leader() && self.applied == self.node.raft.raft_log.last_index()
+        self.is_leader() && self.applied == self.last_index()
     }
 
     /// The term of the last applied entry. A command that was proposed in an earlier term and has not been applied by
@@ -373,8 +368,7 @@ impl Driver {
     /// leader. Does nothing on the leader.
     pub fn forget_leader(&mut self) {
         if !self.is_leader() && self.leader().is_some() {
-            let term = self.term();
-            self.node.raft.become_follower(term, 0);
+            self.node.raft.become_follower(self.node.raft.term, 0);
         }
     }
 
@@ -400,8 +394,7 @@ impl Driver {
     /// Stops asking for pre-votes.
     pub(crate) fn withdraw_candidacy(&mut self) {
         if self.node.raft.state == StateRole::PreCandidate {
-            let term = self.term();
-            self.node.raft.become_follower(term, 0);
+            self.node.raft.become_follower(self.node.raft.term, 0);
         }
     }
 
@@ -477,34 +470,26 @@ impl Driver {
     /// is a newer one. The snapshot becomes durable with the next record.
     pub fn compact(&mut self, index: u64, snapshot: Vec<u8>) {
         assert!(index <= self.applied, "compact to {index}, applied {}", self.applied);
-        let log = self.node.mut_store();
+        let log = self.node.store();
         if index <= log.snapshot_index() {
             return;
         }
-        let metadata = SnapshotMetadata {
-            conf_state: Some(self.members.clone()).into(),
-            index,
-            term: log.term(index).expect("applied, and after the last snapshot"),
-            ..Default::default()
-        };
-        let data = snapshot.into();
-        let metadata = Some(metadata).into();
-        let snapshot = Snapshot { data, metadata, ..Default::default() };
+        let term = log.term(index).expect("applied, and after the last snapshot");
+        let snapshot = self.build_snapshot(index, term, snapshot);
         self.pending.record.snapshot = Some(convert::snapshot_from_raft(&snapshot));
         self.pending.record.entries.retain(|entry| entry.index > index);
-        log.compact(snapshot);
+        self.node.mut_store().compact(snapshot);
+    }
+
+    fn build_snapshot(&self, index: u64, term: u64, data: Vec<u8>) -> Snapshot {
+        let conf_state = Some(self.members.clone()).into();
+        let metadata = SnapshotMetadata { conf_state, index, term, ..Default::default() };
+        Snapshot { data: data.into(), metadata: Some(metadata).into(), ..Default::default() }
     }
 
     /// A message with everything applied so far, for a member that has lost its log. `data`: the state at `applied`.
     pub fn snapshot_for(&self, to: NodeId, data: Vec<u8>) -> RaftMessage {
-        let metadata = SnapshotMetadata {
-            conf_state: Some(self.members.clone()).into(),
-            index: self.applied,
-            term: self.applied_term(),
-            ..Default::default()
-        };
-        let snapshot =
-            Snapshot { data: data.into(), metadata: Some(metadata).into(), ..Default::default() };
+        let snapshot = self.build_snapshot(self.applied, self.applied_term(), data);
         let message = Message {
             msg_type: MessageType::MsgSnapshot,
             from: self.id,
@@ -563,8 +548,7 @@ impl Driver {
             self.node.mut_store().append(ready.entries());
         }
         if let Some(hard_state) = ready.hs() {
-            let hard_state: RaftHardState = convert::hard_state_from_raft(hard_state);
-            record.hard_state = Some(hard_state);
+            record.hard_state = Some(convert::hard_state_from_raft(hard_state));
         }
     }
 

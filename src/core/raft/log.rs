@@ -88,9 +88,7 @@ impl OpenedLogContent {
 
     /// Whether nothing was ever stored in the log.
     pub fn is_blank(&self) -> bool {
-        self.hard_state == RaftHardState::default()
-            && self.entries.is_empty()
-            && self.snapshot.is_none()
+        self.hard_state == RaftHardState::default() && self.is_empty()
     }
 }
 
@@ -134,17 +132,8 @@ impl RaftLog {
     /// A placeholder for a log that is lost. It creates no files, so that the next start finds the old ones if somebody
     /// puts them back.
     pub fn lost(disk: Arc<dyn Disk>) -> (RaftLog, OpenedLogContent) {
-        let log = RaftLog {
-            disk,
-            files: Vec::new(),
-            generation: 0,
-            last_seq: 0,
-            end: 0,
-            end_rewritten: 0,
-            image: LogImage::default(),
-            failed: true,
-            looks: 0,
-        };
+        let empty = RaftLog::from_files(disk, Vec::new(), LogImage::default(), 0, 0, 0);
+        let log = RaftLog { failed: true, ..empty };
         (log, OpenedLogContent { fresh: true, ..Default::default() })
     }
 
@@ -181,18 +170,15 @@ impl RaftLog {
             // An earlier process may have left records that were never synced, or whose sync failed. This process will
             // act on them, so they are written again. Both copies are equal.
             for (file, bytes) in files.iter().zip([&a, &b]) {
-                match bytes.as_ref().filter(|_| !mutant!(RaftBelievedFromCache)) {
-                    Some(bytes) => again::write_whole(&**file, &bytes[..contents.end])?,
-                    None => file.sync()?,
+                match bytes {
+                    Some(bytes) if !mutant!(RaftBelievedFromCache) => {
+                        again::write_whole(&**file, &bytes[..contents.end])?
+                    }
+                    _ => file.sync()?,
                 }
             }
             disk.sync_dir()?;
-            let last_seq = contents.last_seq;
-            let image = image.clone();
-            let end_rewritten = end;
-            let failed = false;
-            let looks = 0;
-            RaftLog { disk, files, generation, last_seq, end, end_rewritten, image, failed, looks }
+            RaftLog::from_files(disk, files, image.clone(), generation, contents.last_seq, end)
         } else {
             repaired = Some(describe(&a, &b, &contents, left_over));
             RaftLog::rewritten(disk, image.clone(), newest + 1, contents.last_seq + 1)?
@@ -292,12 +278,28 @@ impl RaftLog {
             }
             NAMES.iter().map(|name| disk.open(name)).collect()
         })?;
-        let end = bytes.len() as u64;
-        let last_seq = seq;
-        let end_rewritten = end;
-        let failed = false;
-        let looks = 0;
-        Ok(RaftLog { disk, files, generation, last_seq, end, end_rewritten, image, failed, looks })
+        Ok(RaftLog::from_files(disk, files, image, generation, seq, bytes.len() as u64))
+    }
+
+    fn from_files(
+        disk: Arc<dyn Disk>,
+        files: Vec<Arc<dyn DiskFile>>,
+        image: LogImage,
+        generation: u64,
+        last_seq: u64,
+        end: u64,
+    ) -> RaftLog {
+        RaftLog {
+            disk,
+            files,
+            generation,
+            last_seq,
+            end,
+            end_rewritten: end,
+            image,
+            failed: false,
+            looks: 0,
+        }
     }
 }
 

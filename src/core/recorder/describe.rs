@@ -7,6 +7,8 @@ use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::control::{Command, PeerMessage, RaftEntry};
 use packmaster_proto::replication::Tip;
 use prost::Message;
+use protobuf::ProtobufEnum;
+use raft::eraftpb::MessageType;
 
 use crate::node::{Action, Input};
 use crate::storage::task::DiskTask;
@@ -31,12 +33,10 @@ pub fn checksum(actions: &[Action], scratch: &mut Vec<u8>) -> u32 {
     (crc32c(scratch) ^ of_raft).max(1)
 }
 
-fn summed(it: &Action, to: &mut Vec<u8>) {
+fn summed(output: &Action, to: &mut Vec<u8>) {
     fn data(numbers: &[u64], bytes: &[u8], to: &mut Vec<u8>) {
-        numbers
-            .iter()
-            .chain(&[bytes.len() as u64])
-            .for_each(|number| to.extend(number.to_be_bytes()));
+        to.extend(numbers.iter().flat_map(|number| number.to_be_bytes()));
+        to.extend((bytes.len() as u64).to_be_bytes());
         to.extend(&bytes[bytes.len().saturating_sub(SUMMED_BYTES_MAX)..]);
     }
     fn encoded(number: u64, message: &impl Message, to: &mut Vec<u8>) {
@@ -46,7 +46,7 @@ fn summed(it: &Action, to: &mut Vec<u8>) {
             message.encode_raw(to);
         }
     }
-    match it {
+    match output {
         // Encoding the messages of commits a second time would cost too much.
         Action::Send { to: node, message } => match &message.kind {
             Some(Kind::Append(append)) => data(
@@ -84,9 +84,7 @@ pub fn is_routine(input: &Input) -> bool {
             | Input::JobDone { .. }
             | Input::Stop
             | Input::DiskDone { result: Err(_), .. }
-    ) && !matches!(
-        input,
-        Input::Peer { message: PeerMessage { kind: Some(Kind::FenceReport(_)) }, .. }
+            | Input::Peer { message: PeerMessage { kind: Some(Kind::FenceReport(_)) }, .. }
     )
 }
 
@@ -206,15 +204,8 @@ fn message(message: &PeerMessage) -> String {
             format!("heartbeat, epoch {}, seq {}", heartbeat.promised, heartbeat.written_seq)
         }
         Some(Kind::Raft(raft_message)) => {
-            let kind = <raft::eraftpb::MessageType as protobuf::ProtobufEnum>::from_i32(
-                raft_message.msg_type as i32,
-            );
-            format!(
-                "Raft {}, term {}{}",
-                variant(&kind),
-                raft_message.term,
-                commands(&raft_message.entries)
-            )
+            let kind = variant(&MessageType::from_i32(raft_message.msg_type as i32));
+            format!("Raft {kind}, term {}{}", raft_message.term, commands(&raft_message.entries))
         }
         Some(Kind::Append(append)) => format!(
             "append in epoch {} after seq {}, committed {}: {}",
@@ -230,11 +221,8 @@ fn message(message: &PeerMessage) -> String {
             reply.matched
         ),
         Some(Kind::FenceReport(report)) => {
-            format!(
-                "promise of epoch {}, at seq {}",
-                report.epoch,
-                report.position.as_ref().map_or(0, |at| seq(&at.tip))
-            )
+            let seq = report.position.as_ref().map_or(0, |position| seq(&position.tip));
+            format!("promise of epoch {}, at seq {seq}", report.epoch)
         }
         Some(Kind::ClientRequest(request)) => {
             format!("request {}: {}", request.id, variant(&request.ask))

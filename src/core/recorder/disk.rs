@@ -22,7 +22,7 @@ struct RecordedHandle<T: ?Sized> {
 }
 
 impl<T: ?Sized> RecordedHandle<T> {
-    fn real(&self) -> &T {
+    fn real_handle(&self) -> &T {
         self.real.as_deref().expect("a replay reads only from the recording")
     }
 }
@@ -34,7 +34,7 @@ fn file(real: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
 macro_rules! recorded {
     ($($method:ident($($arg:ident: $kind:ty),*) $(-> $result:ty)?;)*) => {$(
         fn $method(&self, $($arg: $kind),*) $(-> $result)? {
-            replay_log::read(|| self.real().$method($($arg),*))
+            replay_log::read(|| self.real_handle().$method($($arg),*))
         }
     )*};
 }
@@ -52,15 +52,15 @@ impl Disk for RecordedHandle<dyn Disk> {
     }
 
     fn open(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
-        replay_log::read(|| self.real().open(name).map(file))
+        replay_log::read(|| self.real_handle().open(name).map(file))
     }
 
     fn create(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
-        replay_log::read(|| self.real().create(name).map(file))
+        replay_log::read(|| self.real_handle().create(name).map(file))
     }
 
     fn under(&self) -> Option<&dyn Disk> {
-        self.real().under()
+        self.real_handle().under()
     }
 }
 
@@ -89,21 +89,23 @@ impl DiskFile for RecordedHandle<dyn DiskFile> {
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
-        replay_log::read(|| self.real().read_at(offset, buf)).map(|()| replay_log::filled(buf))
+        replay_log::read(|| self.real_handle().read_at(offset, buf))
+            .map(|()| replay_log::filled(buf))
     }
 
     fn read_cached(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
-        replay_log::read(|| self.real().read_cached(offset, buf)).map(|()| replay_log::filled(buf))
+        replay_log::read(|| self.real_handle().read_cached(offset, buf))
+            .map(|()| replay_log::filled(buf))
     }
 
     fn read_unchecked(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
-        replay_log::read(|| self.real().read_unchecked(offset, buf))
+        replay_log::read(|| self.real_handle().read_unchecked(offset, buf))
             .map(|()| replay_log::filled(buf))
     }
 
     /// Not recorded: this reads the whole file, so no step calls it.
     fn bad_blocks(&self) -> Result<Option<BadBlocks>, DiskError> {
-        self.real().bad_blocks()
+        self.real_handle().bad_blocks()
     }
 }
 

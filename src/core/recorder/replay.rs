@@ -112,16 +112,13 @@ impl Recording {
             let (mut number, mut core): (u64, Core) = replay_log::take(&mut frame(&mut segment)?)?;
             core.log_to(log.clone());
             while !segment.is_empty() {
-                let (outcome, shown) = step(&mut core, frame(&mut segment)?)?;
+                let (outcome, description) = step(&mut core, frame(&mut segment)?)?;
                 if done.steps == 0 {
                     done.first = number;
                     done.last = number;
                 }
-                show(StepDescription {
-                    number,
-                    gap: number.saturating_sub(done.last).saturating_sub(1),
-                    ..shown
-                });
+                let gap = number.saturating_sub(done.last).saturating_sub(1);
+                show(StepDescription { number, gap, ..description });
                 done = Replayed { last: number, steps: done.steps + 1, outcome, ..done };
                 if done.outcome != Outcome::Same {
                     return Ok(done);
@@ -136,7 +133,7 @@ impl Recording {
 fn step(core: &mut Core, mut bytes: Bytes) -> Result<(Outcome, StepDescription), ReplayError> {
     let sum = bytes.split_off(bytes.len().checked_sub(4).ok_or(ReplayError::Damaged)?).get_u32();
     let (now, input, poll): (Now, Input, PollTiming) = replay_log::take(&mut bytes)?;
-    let told = describe::input(&input);
+    let input_text = describe::input(&input);
     let is_routine = describe::is_routine(&input);
     let mut out = Vec::new();
     replay_log::replay(bytes);
@@ -154,7 +151,10 @@ fn step(core: &mut Core, mut bytes: Bytes) -> Result<(Outcome, StepDescription),
     let is_routine =
         is_routine && outcome == Outcome::Same && out.iter().all(describe::is_routine_action);
     let actions = out.iter().map(describe::action).collect();
-    Ok((outcome, StepDescription { number: 0, now, gap: 0, input: told, actions, is_routine }))
+    Ok((
+        outcome,
+        StepDescription { number: 0, now, gap: 0, input: input_text, actions, is_routine },
+    ))
 }
 
 fn frame(bytes: &mut Bytes) -> Result<Bytes, ReplayError> {

@@ -22,15 +22,11 @@ impl Driver {
         if !mutant!(FarTermBelieved) {
             within("term", message.term, term, TERM_AHEAD_MAX).map_err(disbelieved)?;
         }
-        let votes = is(MessageType::MsgRequestVote) || is(MessageType::MsgRequestPreVote);
-        if votes && message.log_term >= message.term.max(1) {
-            let theirs = message.log_term;
-            let ours = message.term;
-            return Err(disbelieved(ImplausibleNumber {
-                what: "term of its last entry",
-                theirs,
-                ours,
-            }));
+        let asks_for_vote = super::asks_for_vote(message);
+        if asks_for_vote && message.log_term >= message.term.max(1) {
+            let what = "term of its last entry";
+            let number = ImplausibleNumber { what, theirs: message.log_term, ours: message.term };
+            return Err(disbelieved(number));
         }
         if mutant!(FarIndexBelieved) {
             return Ok(());
@@ -48,7 +44,7 @@ impl Driver {
             // A leader sends only a commit index that this node has acknowledged.
             unproved("commit index", message.commit, 0, PeerClaimKind::RaftLogForgotten)?;
         }
-        if votes {
+        if asks_for_vote {
             unproved("last index", message.index, INDEX_AHEAD_MAX, PeerClaimKind::FarAhead)?;
         }
         Ok(())
@@ -73,25 +69,19 @@ impl Driver {
                 let conflicts =
                     |index: u64, term| index <= committed && !log.match_term(index, term);
                 let entries = message.entries.iter().map(|entry| (entry.index, entry.term));
-                let known = entries.filter(|(index, _)| *index >= log.first_index());
+                let mut known = entries.filter(|(index, _)| *index >= log.first_index());
                 let joins = log.match_term(message.index, message.log_term);
-                match known.into_iter().find(|&(index, term)| joins && conflicts(index, term)) {
-                    None => Ok(()),
-                    Some((index, term)) => {
-                        let why = format!(
-                            "its entry {index} of term {term} differs from the committed one"
-                        );
-                        Err(DriverError::Contradicts { from, why })
-                    }
-                }
+                let conflict = known.find(|&(index, term)| joins && conflicts(index, term));
+                let Some((index, term)) = conflict else { return Ok(()) };
+                let why =
+                    format!("its entry {index} of term {term} differs from the committed one");
+                Err(DriverError::Contradicts { from, why })
             }
             MessageType::MsgAppendResponse
                 if current && self.is_leader() && !message.reject && message.index > last =>
             {
                 let what = "acknowledged index";
-                let theirs = message.index;
-                let ours = last;
-                let number = ImplausibleNumber { what, theirs, ours };
+                let number = ImplausibleNumber { what, theirs: message.index, ours: last };
                 Err(DriverError::Disbelieved { from, number })
             }
             _ => Ok(()),

@@ -69,11 +69,9 @@ impl RecordedFollowerProgress {
             left.free_to(index);
             in_flight.extend((left.count()..before).map(|_| index));
         }
+        let state = STATES.iter().position(|state| *state == progress.state);
         RecordedFollowerProgress {
-            state: STATES
-                .iter()
-                .position(|state| *state == progress.state)
-                .expect("all are listed"),
+            state: state.expect("all are listed"),
             indexes: [
                 progress.matched,
                 progress.next_idx,
@@ -110,6 +108,8 @@ impl Serialize for Driver {
             entries: entries.iter().map(convert::entry_from_raft).collect(),
             snapshot: Some(convert::snapshot_from_raft(snapshot)),
         };
+        let followers =
+            raft.prs().iter().map(|(id, progress)| (*id, RecordedFollowerProgress::of(progress)));
         let at_rest = RecordedDriverState {
             id: self.id,
             voters: self.members.voters.clone(),
@@ -124,11 +124,7 @@ impl Serialize for Driver {
             election_ticks: raft.election_timeout(),
             election_elapsed: raft.election_elapsed,
             votes: raft.prs().votes().iter().map(|(id, vote)| (*id, *vote)).collect(),
-            followers: raft
-                .prs()
-                .iter()
-                .map(|(id, progress)| (*id, RecordedFollowerProgress::of(progress)))
-                .collect(),
+            followers: followers.collect(),
         };
         at_rest.serialize(to)
     }
@@ -163,18 +159,16 @@ fn restore(saved: RecordedDriverState) -> Option<Driver> {
     for (id, follower) in saved.followers {
         follower.restore(raft.mut_prs().get_mut(id)?)?;
     }
-    let pending = PersistBatch::default();
-    let out = RaftOutput::default();
     let mut driver = Driver {
         id,
         members,
         last_member,
         node,
-        pending,
+        pending: PersistBatch::default(),
         outstanding: None,
         records,
         applied,
-        out,
+        out: RaftOutput::default(),
         commit_waits: false,
     };
     // raft-rs reports the new role.
