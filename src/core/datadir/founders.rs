@@ -29,20 +29,11 @@ pub fn has_votes(disk: &dyn Disk) -> Result<bool, DiskError> {
 
 /// Reads the ids of the first members from the file `name`; None if it is missing or damaged.
 pub fn known_founders(disk: &dyn Disk, name: &str) -> Result<Option<Vec<NodeId>>, DiskError> {
-    if !disk.exists(name)? {
-        return Ok(None);
-    }
-    let file = disk.open(name)?;
-    let mut bytes = vec![0; file.len()?.min(MEMBERS_BYTES_MAX) as usize];
-    file.read_at(0, &mut bytes)?;
-    Ok(intact(&bytes))
+    Ok(whole::read_if_exists(disk, name, MEMBERS_BYTES_MAX)?.and_then(|bytes| intact(&bytes)))
 }
 
 fn intact(bytes: &[u8]) -> Option<Vec<NodeId>> {
     let (ids, sum) = str::from_utf8(bytes).ok()?.trim_end().rsplit_once(' ')?;
     let is_intact = u32::from_str_radix(sum, 16).ok()? == crc32c::crc32c(ids.as_bytes());
-    ids.split(' ')
-        .map(|id| id.parse().ok().map(NodeId))
-        .collect::<Option<_>>()
-        .filter(|_| is_intact)
+    if is_intact { ids.split(' ').map(|id| id.parse().ok().map(NodeId)).collect() } else { None }
 }

@@ -206,13 +206,9 @@ fn parsed(disk: &dyn Disk) -> Result<(IdentityFile, bool), IdentityError> {
 
 /// Reads the identity from one file. Also returns whether its human-readable lines are damaged.
 fn parsed_file(disk: &dyn Disk, name: &str) -> Result<(IdentityFile, bool), IdentityError> {
-    if !disk.exists(name)? {
-        return Err(IdentityError::Damaged("it is missing".into()));
-    }
-    let file = disk.open(name)?;
-    let mut bytes = vec![0; file.len()?.min(BYTES_MAX) as usize];
-    file.read_at(0, &mut bytes)?;
     let damaged = |why: &str| IdentityError::Damaged(why.to_string());
+    let bytes =
+        whole::read_if_exists(disk, name, BYTES_MAX)?.ok_or_else(|| damaged("it is missing"))?;
     let copy = copied(&bytes);
     let mended = copy.as_ref().is_some_and(|copy| !bytes.starts_with(copy.as_bytes()));
     // Trust a newer format only with a valid checksum: a changed digit is damage, which the other file repairs.

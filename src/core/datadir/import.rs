@@ -64,24 +64,24 @@ pub fn import_with(
         // The partial copy would be in the way of the next attempt.
         let _ = disk.remove(IMPORTED);
     }
-    let taken = copied?;
+    let verified = copied?;
     disk.rename(IMPORTED, FIRST)?;
     disk.sync_dir()?;
-    match spare_the_start(disk, &taken, index_bytes_min) {
+    match spare_the_start(disk, &verified, index_bytes_min) {
         Err(ShelfError::Io(error)) if error.is_failed_sync() => Err(error.into()),
         // The import is complete even if this step fails, for example on a disk that is nearly full.
-        _ => Ok(Some(taken.bytes)),
+        _ => Ok(Some(verified.bytes)),
     }
 }
 
 fn spare_the_start(
     disk: &dyn Disk,
-    taken: &VerifiedFile,
+    verified: &VerifiedFile,
     index_bytes_min: u64,
 ) -> Result<(), ShelfError> {
-    let shelf = &taken.opened.shelf;
+    let shelf = &verified.opened.shelf;
     synced::begin(disk, shelf.generation(), shelf.tip().offset)?;
-    if shelf.tip().offset >= index_bytes_min { taken.save_index(disk) } else { Ok(()) }
+    if shelf.tip().offset >= index_bytes_min { verified.save_index(disk) } else { Ok(()) }
 }
 
 /// Creates the sealed and durable copy under a temporary name.
@@ -108,6 +108,6 @@ fn copy_in(disk: &dyn Disk, source: &mut dyn Read, len: u64) -> Result<VerifiedF
             copy.sync()?;
             Ok(VerifiedFile::take(disk, IMPORTED)?)
         }
-        taken => Ok(taken?),
+        verified => Ok(verified?),
     }
 }

@@ -21,7 +21,7 @@ use crate::raft::{RaftLog, RaftLogError};
 use crate::replication::wire::Position;
 use crate::shelf::{OpenedShelf, Shelf, ShelfError};
 use crate::storage::task::{AMNESIAC, CONFIRMED, CURRENT, RECOVERING, REJOINING, generation_of};
-use crate::storage::{Disk, DiskError, promise, synced, whole};
+use crate::storage::{Disk, DiskError, crc, promise, synced, whole};
 use crate::types::{Epoch, NodeId, Seq};
 
 /// The name of the file with the decision: a `Rescue`, and its CRC32C in 4 bytes.
@@ -62,29 +62,19 @@ pub enum RescueError {
 
 /// Stores the decision durably. From then on, the next start of the node carries it out.
 pub fn decide(disk: &dyn Disk, rescue: &Rescue) -> Result<(), DiskError> {
-    let mut bytes = rescue.encode_to_vec();
-    bytes.extend(crc32c::crc32c(&bytes).to_be_bytes());
-    whole::write(disk, NAME, &bytes)
+    whole::write(disk, NAME, &crc::with_checksum(rescue.encode_to_vec()))
 }
 
 /// The decision that the next start will carry out.
 pub fn decided(disk: &dyn Disk) -> Result<Option<Rescue>, RescueError> {
-    if !disk.exists(NAME)? {
-        return Ok(None);
-    }
-    let file = disk.open(NAME)?;
-    let mut bytes = vec![0; file.len()? as usize];
-    file.read_at(0, &mut bytes)?;
-    let rescue = bytes.split_last_chunk().and_then(|(text, sum)| {
-        let is_intact = u32::from_be_bytes(*sum) == crc32c::crc32c(text);
-        Rescue::decode(text).ok().filter(|rescue| is_intact && rescue.id.len() == 16)
-    });
+    let Some(bytes) = whole::read_if_exists(disk, NAME, u64::MAX)? else { return Ok(None) };
+    let rescue = crc::strip_checksum(&bytes).and_then(|payload| Rescue::decode(payload).ok());
     let damaged = || {
         RescueError::Refused(format!(
             "the file {NAME} in the data directory is damaged: remove it, and repeat `packmaster ctl rescue apply`"
         ))
     };
-    rescue.map(Some).ok_or_else(damaged)
+    rescue.filter(|rescue| rescue.id.len() == 16).map(Some).ok_or_else(damaged)
 }
 
 /// The last cluster state that a directory knows, and the greatest term and index of its Raft log. The names of the
@@ -101,11 +91,8 @@ pub fn last_state(disk: &dyn Disk, prefix: &str) -> Result<Option<(State, u64, u
     let (term, index) =
         last.or(snapshot.map(|snapshot| (snapshot.term, snapshot.index))).unwrap_or_default();
     let entries = log.entries.iter().map(|entry| (entry.index, &entry.data[..]));
-    let state = State::of_log(
-        snapshot.map(|snapshot| &snapshot.data[..]),
-        &founders.unwrap_or_default(),
-        entries,
-    );
+    let snapshot_data = snapshot.map(|snapshot| &snapshot.data[..]);
+    let state = State::of_log(snapshot_data, &founders.unwrap_or_default(), entries);
     Ok(state.map(|state| (state, term.max(log.hard_state.term), index)))
 }
 

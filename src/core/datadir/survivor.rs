@@ -11,7 +11,7 @@ use crate::replication::quorum::Durability;
 use crate::shelf;
 use crate::shelf::{OpenedShelf, Shelf, ShelfError};
 use crate::storage::task::{AMNESIAC, CURRENT, RECOVERING, REJOINING, generation_of};
-use crate::storage::{Disk, DiskError, loss, promise};
+use crate::storage::{Disk, DiskError, loss, promise, whole};
 use crate::types::{Chain, Epoch, Generation, NodeId, Seq, Tip};
 
 /// Why a rescue cannot continue. The text ends with the remedy.
@@ -128,12 +128,9 @@ pub fn running(place: &str, status: &Status) -> Survivor {
     let names = |is: fn(&NodeStatus) -> bool| -> Vec<String> {
         status.nodes.iter().filter(|node| is(node)).map(|node| node.name.clone()).collect()
     };
+    let members = status.nodes.iter().map(|node| (node.name.clone(), node.addresses.peer.clone()));
     let cluster = ClusterKnowledge {
-        members: status
-            .nodes
-            .iter()
-            .map(|node| (node.name.clone(), node.addresses.peer.clone()))
-            .collect(),
+        members: members.collect(),
         voters: names(|node| node.is_data_voter()),
         raft_voters: names(|node| node.raft_voter),
         witnesses: names(|node| node.is(NodeRole::Witness)),
@@ -213,25 +210,21 @@ fn read(place: &str, disk: &dyn Disk) -> Result<Survivor, RescueRefusal> {
     let own = node.and_then(|node| state.as_ref()?.member(node));
     let is_removed = state.as_ref().zip(node).is_some_and(|(state, node)| was_removed(state, node));
     let epochs = [state.as_ref().map(State::epoch), promised, tip.map(|tip| tip.epoch)];
+    let name = own.map_or_else(|| place.to_owned(), |own| own.name.clone());
+    let files = StoppedNodeFiles { file, shelf, state, is_decided, is_removed };
     Ok(Survivor {
         place: place.to_owned(),
-        name: own.map_or_else(|| place.to_owned(), |own| own.name.clone()),
+        name,
         tip,
-        generation: shelf.as_ref().map_or(Generation(0), Shelf::generation),
-        time: shelf.as_ref().and_then(|shelf| rfc3339(shelf.last_time_us())),
+        generation: files.shelf.as_ref().map_or(Generation(0), Shelf::generation),
+        time: files.shelf.as_ref().and_then(|shelf| rfc3339(shelf.last_time_us())),
         epoch: epochs.into_iter().flatten().max().unwrap_or_default(),
         troubles,
         orphans: orphans(disk).map_err(refused)?,
         had,
-        cluster: state.as_ref().map(known_of),
+        cluster: files.state.as_ref().map(known_of),
         cluster_name,
-        is: SurvivorRunState::Stopped(Box::new(StoppedNodeFiles {
-            file,
-            shelf,
-            state,
-            is_decided,
-            is_removed,
-        })),
+        is: SurvivorRunState::Stopped(Box::new(files)),
     })
 }
 
@@ -248,9 +241,7 @@ fn was_removed(state: &State, node: NodeId) -> bool {
 fn orphans(disk: &dyn Disk) -> Result<Vec<(String, Seq)>, DiskError> {
     let mut found = Vec::new();
     for name in disk.list()?.into_iter().filter(|name| name.starts_with(FOLDER)) {
-        let file = disk.open(&name)?;
-        let mut head = vec![0; file.len()?.min(HEAD_BYTES.into()) as usize];
-        file.read_at(0, &mut head)?;
+        let head = whole::read_prefix(&*disk.open(&name)?, HEAD_BYTES.into())?;
         found.extend(OrphanFileHeader::parse(&head).map(|cut| (name, Seq(cut.to))));
     }
     Ok(found)
@@ -258,15 +249,12 @@ fn orphans(disk: &dyn Disk) -> Result<Vec<(String, Seq)>, DiskError> {
 
 fn known_of(state: &State) -> ClusterKnowledge {
     let name = |id: NodeId| state.member(id).map(|member| member.name.clone());
+    let witnesses = state.members().filter(|member| state.is_witness(member.id));
     ClusterKnowledge {
         members: state.members().map(|member| (member.name.clone(), member.peer.clone())).collect(),
         voters: state.voters().into_iter().filter_map(name).collect(),
         raft_voters: state.raft_voters().into_iter().filter_map(name).collect(),
-        witnesses: state
-            .members()
-            .filter(|member| state.is_witness(member.id))
-            .map(|member| member.name.clone())
-            .collect(),
+        witnesses: witnesses.map(|member| member.name.clone()).collect(),
         is_local: state.setting("durability") == Some("local"),
     }
 }

@@ -208,23 +208,26 @@ impl Survivors {
         let whole = self.whole(&voters, |_| true);
         // With fewer undamaged voters than this, a commit that a majority acknowledged may be on none of them.
         let enough = voters.len() + 1 - majority(voters.len()).min(voters.len());
-        match () {
-            () if voters.is_empty() => Some("no survivor knows the members of the cluster".into()),
-            () if is_local => {
-                Some("with durability local, the master alone may have acknowledged commits".into())
-            }
-            () if whole == 0 && voters.len() == 1 => Some(format!(
+        if voters.is_empty() {
+            Some("no survivor knows the members of the cluster".into())
+        } else if is_local {
+            Some("with durability local, the master alone may have acknowledged commits".into())
+        } else if whole == 0 && voters.len() == 1 {
+            Some(format!(
                 "{} was the only voter, so whatever it has committed alone is lost with its disk",
                 voters[0]
-            )),
-            () if whole < enough => Some(format!(
+            ))
+        } else if whole < enough {
+            Some(format!(
                 "{whole} of {} voters are left undamaged, and the others may have acknowledged commits without them",
                 voters.len()
-            )),
-            () if !witnesses.is_empty() && !self.knows_all_decisions(|_| true) => Some(
+            ))
+        } else if !witnesses.is_empty() && !self.knows_all_decisions(|_| true) {
+            Some(
                 "with the witness, a missing voter may have continued without the survivors".into(),
-            ),
-            () => None,
+            )
+        } else {
+            None
         }
     }
 }
@@ -242,16 +245,14 @@ impl MissingData {
 
     /// Describes the loss for people.
     pub fn text(&self) -> String {
-        let mut text = match self.figure().as_str() {
-            "0" => "nothing is lost".to_owned(),
-            "unknown" => "it is not known whether anything is lost".to_owned(),
-            _ => format!(
-                "transactions that are lost: {}",
-                self.transactions.len() as u64 + self.more
-            ),
+        let count = self.transactions.len() as u64 + self.more;
+        let mut text = match (count, &self.open) {
+            (0, None) => "nothing is lost".to_owned(),
+            (0, Some(_)) => "it is not known whether anything is lost".to_owned(),
+            _ => format!("transactions that are lost: {count}"),
         };
         if let Some(why) = &self.open {
-            let more = if self.figure() == "unknown" { "" } else { "; there may be more" };
+            let more = if count == 0 { "" } else { "; there may be more" };
             let _ = write!(text, "{more}: {why}");
         }
         for MissingTransaction { meta, objects, at } in self.transactions.iter().take(SHOWN) {
@@ -300,11 +301,8 @@ fn lacking(ours: &Shelf, theirs: &Shelf, at: &str) -> Result<Vec<MissingTransact
         for bytes in split_transactions(&data) {
             let bytes = bytes.expect("a verified file");
             let parsed = parse(bytes).expect("a verified file");
-            lost.push(MissingTransaction {
-                meta: parsed.meta,
-                objects: parsed.records.len(),
-                at: at.to_owned(),
-            });
+            let objects = parsed.records.len();
+            lost.push(MissingTransaction { meta: parsed.meta, objects, at: at.to_owned() });
             offset += bytes.len() as u64;
         }
     }

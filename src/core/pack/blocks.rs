@@ -200,26 +200,25 @@ pub struct HashBlocksJob {
     name: String,
     base_len: u64,
     file: Option<Arc<dyn DiskFile>>,
-    lister: BlockHasher,
+    hasher: BlockHasher,
 }
 
 impl HashBlocksJob {
     pub(crate) fn new(name: String, base_len: u64, block_bytes: u64) -> HashBlocksJob {
-        HashBlocksJob { name, base_len, file: None, lister: BlockHasher::new(block_bytes) }
+        HashBlocksJob { name, base_len, file: None, hasher: BlockHasher::new(block_bytes) }
     }
 
     pub(super) fn step(&mut self, disk: &dyn Disk) -> Result<JobStepResult, JobError> {
         let file = opened(&mut self.file, disk, &self.name)?;
-        let mut piece = vec![0; STEP_BYTES.min(self.base_len - self.lister.done) as usize];
-        file.read_at(self.lister.done, &mut piece)?;
-        self.lister.push(&piece);
-        if self.lister.done < self.base_len {
-            return Ok(JobStepResult::More {
-                permille: between(0, 1000, self.lister.done, self.base_len),
-            });
+        let mut piece = vec![0; STEP_BYTES.min(self.base_len - self.hasher.done) as usize];
+        file.read_at(self.hasher.done, &mut piece)?;
+        self.hasher.push(&piece);
+        if self.hasher.done < self.base_len {
+            let permille = between(0, 1000, self.hasher.done, self.base_len);
+            return Ok(JobStepResult::More { permille });
         }
-        let lister = std::mem::replace(&mut self.lister, BlockHasher::new(1));
-        Ok(JobStepResult::Done(JobOutcome::Listed(lister.finish())))
+        let hasher = std::mem::replace(&mut self.hasher, BlockHasher::new(1));
+        Ok(JobStepResult::Done(JobOutcome::Listed(hasher.finish())))
     }
 }
 
@@ -255,14 +254,14 @@ impl CheckCopyJob {
             let block = self.have.len() as u64;
             let mut bytes = vec![0; blocks.len(block) as usize];
             // An unreadable block counts as missing, like one that was never written.
-            let there = file.read_at(blocks.offset(block), &mut bytes).is_ok();
-            let proved = there && blocks.proves(block, &bytes);
+            let is_readable = file.read_at(blocks.offset(block), &mut bytes).is_ok();
+            let is_valid = is_readable && blocks.proves(block, &bytes);
             // After a killed process or a failed sync, a valid block may be only in the page cache. It is written
             // again, so that the next sync makes it durable.
-            if proved && !mutant!(BelievedFromCache) {
+            if is_valid && !mutant!(BelievedFromCache) {
                 file.write_at(blocks.offset(block), &bytes)?;
             }
-            self.have.push(proved);
+            self.have.push(is_valid);
             read += bytes.len() as u64;
         }
         let done = self.have.len() as u64;

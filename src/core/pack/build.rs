@@ -21,8 +21,7 @@ use super::{
     STEP_OBJECTS, between,
 };
 use crate::shelf::{
-    self, DamageMap, OffsetMapLayout, OidMap, PREFIX, Reader, SealInfo, SlotValueGenerator,
-    TransactionKind, TxMeta,
+    self, DamageMap, OffsetMapLayout, OidMap, PREFIX, Reader, SlotValueGenerator, TxMeta,
 };
 use crate::storage::Disk;
 use crate::types::{Chain, CommitId, Generation, Oid, Seq, Tip};
@@ -70,7 +69,7 @@ enum BuildStage {
     Rest(Box<BaseWriter>, Box<roaring::treemap::IntoIter>),
     Map {
         base: Box<BaseWriter>,
-        stitch: SlotValueGenerator,
+        slot_values: SlotValueGenerator,
         shape: OffsetMapLayout,
         slot: u64,
     },
@@ -107,15 +106,7 @@ impl BuildBaseJob {
     /// Builds the base from `file`, which must contain all transactions up to `f`.
     pub fn new(file: String, generation: Generation, p: Seq, f: Seq, to: String) -> BuildBaseJob {
         let stage = BuildStage::Mark(MarkJob::between(file, p, f));
-        BuildBaseJob {
-            generation,
-            to,
-            block_bytes: None,
-            read: 0,
-            has_seal: true,
-            past: None,
-            stage,
-        }
+        BuildBaseJob { generation, ..BuildBaseJob::starting_with(stage, to) }
     }
 
     /// Builds the base of a restore: the objects that the root reaches in an earlier state of `file`.
@@ -146,14 +137,19 @@ impl BuildBaseJob {
     /// Builds the base from all of `file`, to which nothing is written. It may be a plain file of stock Durus. The new
     /// generation is the next one. Only objects that the root reaches are kept, so one walk is enough.
     pub fn whole(file: String, to: String) -> BuildBaseJob {
+        BuildBaseJob::starting_with(BuildStage::Start(file), to)
+    }
+
+    fn starting_with(stage: BuildStage, to: String) -> BuildBaseJob {
+        let generation = Generation(0);
         BuildBaseJob {
-            generation: Generation(0),
+            generation,
             to,
             block_bytes: None,
             read: 0,
             has_seal: true,
             past: None,
-            stage: BuildStage::Start(file),
+            stage,
         }
     }
 
@@ -193,7 +189,9 @@ impl BuildBaseJob {
             BuildStage::Mark(mark) => self.mark(mark, disk)?,
             BuildStage::Walk(base, walk) => self.walk(base, walk)?,
             BuildStage::Rest(base, rest) => self.rest(base, rest)?,
-            BuildStage::Map { base, stitch, shape, slot } => self.map(base, stitch, shape, slot)?,
+            BuildStage::Map { base, slot_values, shape, slot } => {
+                self.map(base, slot_values, shape, slot)?
+            }
             BuildStage::Hash { base, hash, reader, at } => {
                 match self.hash(base, hash, reader, at, disk)? {
                     Ok(built) => return Ok(JobStepResult::Done(JobOutcome::Built(built))),
@@ -330,24 +328,24 @@ impl BuildBaseJob {
         };
         base.out.push(&shape.head())?;
         self.stage =
-            BuildStage::Map { base, stitch: SlotValueGenerator::new(shape), shape, slot: 0 };
+            BuildStage::Map { base, slot_values: SlotValueGenerator::new(shape), shape, slot: 0 };
         Ok(())
     }
 
     fn map(
         &mut self,
         mut base: Box<BaseWriter>,
-        mut stitch: SlotValueGenerator,
+        mut slot_values: SlotValueGenerator,
         shape: OffsetMapLayout,
         mut slot: u64,
     ) -> Result<u32, JobError> {
         let until = shape.slots.min(slot + STEP_BYTES / shape.width);
         while slot < until {
-            stitch.push(slot, base.index.get(Oid(slot)), base.out.room()?);
+            slot_values.push(slot, base.index.get(Oid(slot)), base.out.room()?);
             slot += 1;
         }
         if slot < shape.slots {
-            self.stage = BuildStage::Map { base, stitch, shape, slot };
+            self.stage = BuildStage::Map { base, slot_values, shape, slot };
             return Ok(between(800, 900, slot, shape.slots));
         }
         base.out.flush()?;
@@ -398,7 +396,7 @@ impl BuildBaseJob {
         if hash.wanted.is_some_and(|wanted| wanted != before) {
             return Err(JobError::BuildsDiffer);
         }
-        let generation = Some(self.generation).filter(|_| self.has_seal);
+        let generation = self.has_seal.then_some(self.generation);
         Ok(Ok(base.finish(before, hash.blocks, generation, self.past, disk)?))
     }
 }
@@ -465,14 +463,8 @@ impl BaseWriter {
         };
         let mut chain = before;
         if let Some(generation) = generation {
-            let info = SealInfo { generation, cut: cut.seq, previous_chain: cut.chain };
-            let meta = TxMeta {
-                kind: TransactionKind::Seal(info),
-                epoch: cut.epoch,
-                seq: cut.seq,
-                time_us,
-                commit_id: past.map_or(CommitId::NONE, mark),
-            };
+            let commit_id = past.map_or(CommitId::NONE, mark);
+            let meta = TxMeta { commit_id, ..shelf::seal_meta(generation, cut, time_us) };
             let seal = shelf::build(&before, &meta, &[]);
             self.out.push(&seal.bytes)?;
             if let Some(blocks) = &mut blocks {

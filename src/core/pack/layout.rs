@@ -10,10 +10,8 @@ use std::sync::Arc;
 use roaring::RoaringTreemap;
 
 use super::JobError;
-use super::walk::{IndexedRecordReader, ReachabilityWalk, place};
-use crate::shelf::{
-    Moment, OffsetMap, OidMap, Scan, ScanItem, ScanResumePoint, ScanStepResult, refs,
-};
+use super::walk::{IndexedRecordReader, ReachabilityWalk, for_each_record, place};
+use crate::shelf::{Moment, OffsetMap, OidMap, Scan, ScanResumePoint, ScanStepResult, refs};
 use crate::storage::{DiskError, DiskFile};
 use crate::types::Oid;
 
@@ -94,14 +92,14 @@ impl ObjectLocations {
     pub fn lay_out(&mut self, map: &OffsetMap, to: &dyn DiskFile) -> Result<BaseLayout, JobError> {
         let start = map.shape().start;
         let places = map.places()?;
-        let mut laid = BaseLayout { gaps: Vec::new(), unknown: None };
+        let mut layout = BaseLayout { gaps: Vec::new(), unknown: None };
         let mut out = ContiguousWriteBuffer { to, at: 0, bytes: Vec::new() };
         let mut end = RECORDS_AT;
         for (nth, (offset, oid)) in places.iter().enumerate() {
-            laid.gap(end, *offset);
+            layout.gap(end, *offset);
             end = places.get(nth + 1).map_or(start, |(next, _)| *next);
             match self.index.get(*oid) {
-                None => laid.unknown = laid.unknown.or(Some(*oid)),
+                None => layout.unknown = layout.unknown.or(Some(*oid)),
                 Some(at) => {
                     let raw = self.records.raw(*oid, at)?;
                     if raw.len() as u64 == end - offset {
@@ -110,43 +108,35 @@ impl ObjectLocations {
                     }
                 }
             }
-            laid.gap(*offset, end);
+            layout.gap(*offset, end);
         }
-        laid.gap(end, start);
+        layout.gap(end, start);
         out.flush()?;
-        Ok(laid)
+        Ok(layout)
     }
 
     /// Finds an object that the root reaches and whose present version is nowhere in `newer`.
     pub fn lost_in(&mut self, newer: &Arc<dyn DiskFile>) -> Result<Option<Oid>, JobError> {
-        let mut left = self.reachable()?;
+        let mut unmatched = self.walk(&mut |_, _| {})?;
         let mut scan = Scan::new(newer.clone(), None)?;
-        let mut there = IndexedRecordReader::new(newer.clone(), scan.position().1);
+        let mut newer_records = IndexedRecordReader::new(newer.clone(), scan.position().1);
         loop {
             let mut found = Vec::new();
-            let progress = scan.step(STEP_BYTES, &mut |what| match what {
-                ScanItem::Base { oid, offset } => found.push((oid, offset)),
-                ScanItem::Seal { .. } => {}
-                ScanItem::Plain { offset, records, .. }
-                | ScanItem::Chained { offset, records, .. } => {
-                    found.extend(records.iter().map(|at| (at.oid, offset + at.offset)));
-                }
+            let progress = scan.step(STEP_BYTES, &mut |item| {
+                for_each_record(&item, |oid, offset| found.push((oid, offset)));
             })?;
             for (oid, offset) in found {
-                if let Some(at) = self.index.get(oid).filter(|_| left.contains(oid.0))
-                    && self.records.raw(oid, at)? == there.raw(oid, offset)?
+                if let Some(at) = self.index.get(oid)
+                    && unmatched.contains(oid.0)
+                    && self.records.raw(oid, at)? == newer_records.raw(oid, offset)?
                 {
-                    left.remove(oid.0);
+                    unmatched.remove(oid.0);
                 }
             }
             if !matches!(progress, ScanStepResult::More) {
-                return Ok(left.min().map(Oid));
+                return Ok(unmatched.min().map(Oid));
             }
         }
-    }
-
-    fn reachable(&self) -> Result<RoaringTreemap, JobError> {
-        self.walk(&mut |_, _| {})
     }
 
     /// Follows all references from the root, and returns the visited objects. `dangling` is called for each reference

@@ -79,20 +79,15 @@ impl MarkJob {
     }
 
     fn begin(file: String, p: Seq, f: Seq, stage: MarkStage) -> MarkJob {
-        let reached_bytes = 0;
-        let touched_bytes = 0;
-        let skipped = 0;
-        let walked = 0;
-        let moved = 0;
         MarkJob {
             file,
             p,
             f,
-            reached_bytes,
-            touched_bytes,
-            skipped,
-            walked,
-            moved,
+            reached_bytes: 0,
+            touched_bytes: 0,
+            skipped: 0,
+            walked: 0,
+            moved: 0,
             damage_map: None,
             stage,
         }
@@ -167,9 +162,9 @@ impl MarkJob {
         mut walk: ReachabilityWalk,
         mut records: IndexedRecordReader,
     ) -> Result<u32, JobError> {
-        let over = walk_some(&history, &mut walk, &mut records, &mut self.reached_bytes)?;
+        let is_finished = walk_some(&history, &mut walk, &mut records, &mut self.reached_bytes)?;
         self.count(&history, &records);
-        if over {
+        if is_finished {
             self.walked += records.read;
             self.stage = MarkStage::ReadOn(history, walk.seen);
             return Ok(800);
@@ -205,9 +200,9 @@ impl MarkJob {
         mut walk: ReachabilityWalk,
         mut records: IndexedRecordReader,
     ) -> Result<Option<MarkResult>, JobError> {
-        let over = walk_some(&history, &mut walk, &mut records, &mut self.touched_bytes)?;
+        let is_finished = walk_some(&history, &mut walk, &mut records, &mut self.touched_bytes)?;
         self.count(&history, &records);
-        if !over {
+        if !is_finished {
             self.stage = MarkStage::Close(history, reached, walk, records);
             return Ok(None);
         }
@@ -216,16 +211,8 @@ impl MarkJob {
         let reached_bytes = self.reached_bytes;
         let kept_bytes = reached_bytes + self.touched_bytes;
         let MarkJob { p, f, .. } = *self;
-        Ok(Some(MarkResult {
-            p,
-            f,
-            kept,
-            dead,
-            kept_bytes,
-            history: Some(history),
-            reached,
-            reached_bytes,
-        }))
+        let history = Some(history);
+        Ok(Some(MarkResult { p, f, kept, dead, kept_bytes, history, reached, reached_bytes }))
     }
 
     fn count(&mut self, history: &IndexBuildingScan, records: &IndexedRecordReader) {

@@ -245,9 +245,9 @@ impl Job {
                 *self = Job::Opening(Box::new(ShelfLoader::new(disk, name)?));
                 Ok(JobStepResult::More { permille: 0 })
             }
-            Job::Opening(opening) => Ok(match opening.step(STEP_BYTES)? {
+            Job::Opening(loader) => Ok(match loader.step(STEP_BYTES)? {
                 Some(opened) => JobStepResult::Done(JobOutcome::Opened(Box::new(opened))),
-                None => JobStepResult::More { permille: opening.permille() },
+                None => JobStepResult::More { permille: loader.permille() },
             }),
             Job::List(list) => list.step(disk),
             Job::Check(check) => check.step(disk),
@@ -281,7 +281,7 @@ impl Job {
         match self {
             Job::Mark(mark) => mark.moved(),
             Job::Build(build) => build.moved(),
-            Job::Opening(opening) => opening.read_bytes(),
+            Job::Opening(loader) => loader.read_bytes(),
             Job::Verify { verify, .. } => verify.moved(),
             Job::Judge(judge) => judge.moved(),
             Job::Index(indexing) => indexing.moved(),

@@ -107,13 +107,8 @@ impl DamageSkippingScan {
             Arc::new(ReadOnlyFileAdapter(DamageSnapshotFile { file, blocks, len: damage_map.len }));
         let stage =
             DamageScanStage::Base(Box::new(Scan::up_to(file.clone(), damage_map.base.offset)));
-        Ok(DamageSkippingScan {
-            damage_map,
-            file,
-            stage,
-            lost: UnverifiableByteRanges::default(),
-            at: 0,
-        })
+        let lost = UnverifiableByteRanges::default();
+        Ok(DamageSkippingScan { damage_map, file, stage, lost, at: 0 })
     }
 
     /// The scan that continues after the damage. Its file must only be read where nothing is lost.
@@ -140,8 +135,7 @@ impl DamageSkippingScan {
     }
 
     fn scan_from(&self, tip: Tip, time_us: u64, end: u64) -> Scan {
-        let sealed = Some((self.damage_map.seal, tip));
-        let reached = ScanResumePoint { end: tip.offset, sealed, time_us, foreign: None };
+        let reached = ScanResumePoint::after(self.damage_map.seal, tip, time_us);
         Scan::going_on(self.file.clone(), end, &reached)
     }
 

@@ -132,22 +132,22 @@ impl BlockVerifier {
     /// checksums.
     pub fn of_ours(
         name: String,
-        proof: HashCheckPlan,
+        plan: HashCheckPlan,
         doubtful: BTreeMap<u64, u64>,
     ) -> BlockVerifier {
-        BlockVerifier { ours: doubtful, ..BlockVerifier::of_theirs(name, proof, BTreeMap::new()) }
+        BlockVerifier { ours: doubtful, ..BlockVerifier::of_theirs(name, plan, BTreeMap::new()) }
     }
 
     /// Checks the file with these blocks in place of its own.
     pub fn of_theirs(
         name: String,
-        proof: HashCheckPlan,
+        plan: HashCheckPlan,
         patches: BTreeMap<u64, Bytes>,
     ) -> BlockVerifier {
         BlockVerifier {
             name,
             file: None,
-            items: proof.items,
+            items: plan.items,
             ours: BTreeMap::new(),
             patches,
             rot: BTreeSet::new(),
@@ -196,13 +196,13 @@ impl BlockVerifier {
         item: &HashCheckStep,
         file: &dyn DiskFile,
     ) -> Result<HashCheckOutcome, DiskError> {
-        let seen = |right| if right { HashCheckOutcome::Right } else { HashCheckOutcome::Wrong };
+        let outcome = |right| if right { HashCheckOutcome::Right } else { HashCheckOutcome::Wrong };
         Ok(match item {
             HashCheckStep::Begin(chain) => {
                 self.chain = *chain;
                 HashCheckOutcome::Right
             }
-            HashCheckStep::End(chain) => seen(self.chain == *chain),
+            HashCheckStep::End(chain) => outcome(self.chain == *chain),
             HashCheckStep::Whole { from, to } => {
                 if !self.continue_hashing(*from, *to, file)? {
                     return Ok(HashCheckOutcome::Part);
@@ -226,12 +226,12 @@ impl BlockVerifier {
                 }
                 let stored = self.read(end, Chain::LEN as u64, file)?;
                 self.chain = self.hashed();
-                seen(stored[..] == self.chain.0)
+                outcome(stored[..] == self.chain.0)
             }
             HashCheckStep::Block { blocks, block } => {
                 let from = blocks.offset(*block);
                 let bytes = self.read(from, blocks.len(*block), file)?;
-                seen(blocks.proves(*block, &bytes))
+                outcome(blocks.proves(*block, &bytes))
             }
             HashCheckStep::Look { from, to } => {
                 let at = self.at.unwrap_or(*from);
@@ -267,9 +267,7 @@ impl BlockVerifier {
         let mut bytes = vec![0; len as usize];
         match file.read_at(from, &mut bytes) {
             Ok(()) => {}
-            Err(DiskError::Io { verb, name, source }) => {
-                return Err(DiskError::Io { verb, name, source });
-            }
+            Err(error @ DiskError::Io { .. }) => return Err(error),
             Err(_) => self.find_rot(from, from + len, &mut bytes, file)?,
         }
         apply_patches(&self.patches, from, &mut bytes);
@@ -293,13 +291,11 @@ impl BlockVerifier {
             let part = &mut bytes[(begin - from) as usize..(end - from) as usize];
             match file.read_at(begin, part) {
                 Ok(()) => {}
-                Err(DiskError::Io { verb, name, source }) => {
-                    return Err(DiskError::Io { verb, name, source });
-                }
+                Err(error @ DiskError::Io { .. }) => return Err(error),
                 Err(_) => {
                     let len = CHECK_BLOCK.min(file.len()?.max(end) - block);
-                    let there = read_unchecked(file, block, len as usize)?;
-                    self.patches.insert(block, there.into());
+                    let unchecked = read_unchecked(file, block, len as usize)?;
+                    self.patches.insert(block, unchecked.into());
                     self.rot.insert(block);
                 }
             }
@@ -317,20 +313,22 @@ impl BlockVerifier {
 
     fn done(&mut self, file: &dyn DiskFile) -> JobStepResult {
         let right = !self.wrong;
-        let mut judged =
+        let mut verdict =
             BlockVerdict { right, rot: std::mem::take(&mut self.rot), ..BlockVerdict::default() };
-        // Only the suspect blocks get new checksums: the hashes may not cover other damaged blocks completely.
-        for offset in self.ours.keys().filter(|_| right) {
-            let bytes = &self.patches[offset];
-            file.vouch(*offset, bytes);
-            let mut back = vec![0; bytes.len()];
-            if file.read_at(*offset, &mut back).is_ok() && back == bytes[..] {
-                judged.vouched += 1
-            } else {
-                judged.unvouched.push((*offset, bytes.clone()))
+        if right {
+            // Only the suspect blocks get new checksums: the hashes may not cover other damaged blocks completely.
+            for offset in self.ours.keys() {
+                let bytes = &self.patches[offset];
+                file.vouch(*offset, bytes);
+                let mut read_back = vec![0; bytes.len()];
+                if file.read_at(*offset, &mut read_back).is_ok() && read_back == bytes[..] {
+                    verdict.vouched += 1
+                } else {
+                    verdict.unvouched.push((*offset, bytes.clone()))
+                }
             }
         }
-        JobStepResult::Done(JobOutcome::Judged(judged))
+        JobStepResult::Done(JobOutcome::Judged(verdict))
     }
 }
 

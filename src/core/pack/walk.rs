@@ -34,7 +34,7 @@ pub(super) struct IndexBuildingScan {
     /// Whether transactions that stock Durus wrote after the last seal count too.
     pub takes_foreign: bool,
     /// For a damaged file: reads the part before the start of `scan`, and skips the damaged blocks.
-    passage: Option<DamageSkippingScan>,
+    damage_scan: Option<DamageSkippingScan>,
     lost: UnverifiableByteRanges,
 }
 
@@ -59,29 +59,26 @@ impl IndexBuildingScan {
         until: Seq,
         damage_map: Arc<DamageMap>,
     ) -> Result<IndexBuildingScan, JobError> {
-        let passage = DamageSkippingScan::new(disk.open(name)?, damage_map)?;
-        let mut scan = passage.onward()?;
+        let damage_scan = DamageSkippingScan::new(disk.open(name)?, damage_map)?;
+        let mut scan = damage_scan.onward()?;
         scan.go_on(Some(until))?;
-        Ok(IndexBuildingScan::of(scan, Some(until), Some(passage)))
+        Ok(IndexBuildingScan::of(scan, Some(until), Some(damage_scan)))
     }
 
     fn of(
         scan: Scan,
         wanted: Option<Seq>,
-        passage: Option<DamageSkippingScan>,
+        damage_scan: Option<DamageSkippingScan>,
     ) -> IndexBuildingScan {
-        let file = scan.file();
-        let index = OidMap::new();
-        let lost = UnverifiableByteRanges::default();
         IndexBuildingScan {
-            file,
+            file: scan.file(),
             scan,
-            index,
+            index: OidMap::new(),
             touched: None,
             wanted,
             takes_foreign: false,
-            passage,
-            lost,
+            damage_scan,
+            lost: UnverifiableByteRanges::default(),
         }
     }
 
@@ -108,14 +105,14 @@ impl IndexBuildingScan {
     /// Bytes read and bytes in the file.
     pub fn position(&self) -> (u64, u64) {
         let (at, end) = self.scan.position();
-        (self.passage.as_ref().map_or(at, DamageSkippingScan::position), end)
+        (self.damage_scan.as_ref().map_or(at, DamageSkippingScan::position), end)
     }
 
     /// Reads one part. True when the wanted seq is reached.
     pub fn step(&mut self) -> Result<bool, JobError> {
-        if let Some(passage) = &mut self.passage {
-            if let Some(lost) = passage.step(&mut self.index)? {
-                self.passage = None;
+        if let Some(damage_scan) = &mut self.damage_scan {
+            if let Some(lost) = damage_scan.step(&mut self.index)? {
+                self.damage_scan = None;
                 self.lost = lost;
             }
             return Ok(false);
@@ -139,7 +136,9 @@ impl IndexBuildingScan {
             ScanStepResult::More => return Ok(false),
             ScanStepResult::Stopped => {}
             ScanStepResult::End(end) => {
-                if let Some(offset) = end.foreign.filter(|_| !self.takes_foreign) {
+                if let Some(offset) = end.foreign
+                    && !self.takes_foreign
+                {
                     return Err(ShelfError::ForeignTail { name: name(), offset }.into());
                 }
                 if let (None, Some(TornTail { offset, len })) = (self.wanted, end.torn) {
@@ -169,13 +168,16 @@ impl IndexBuildingScan {
 
 /// Records the offsets of the objects that a scan has found.
 pub(super) fn place(index: &mut OidMap, found: &ScanItem<'_>) {
+    for_each_record(found, |oid, offset| _ = index.insert(oid, offset));
+}
+
+/// Calls `visit` with the oid and the file offset of each object record.
+pub(super) fn for_each_record(found: &ScanItem<'_>, mut visit: impl FnMut(Oid, u64)) {
     match found {
-        ScanItem::Base { oid, offset } => drop(index.insert(*oid, *offset)),
+        ScanItem::Base { oid, offset } => visit(*oid, *offset),
         ScanItem::Seal { .. } => {}
         ScanItem::Plain { offset, records, .. } | ScanItem::Chained { offset, records, .. } => {
-            for at in *records {
-                index.insert(at.oid, offset + at.offset);
-            }
+            records.iter().for_each(|at| visit(at.oid, offset + at.offset));
         }
     }
 }
@@ -204,14 +206,8 @@ impl IndexedRecordReader {
     /// Creates a reader for the first `end` bytes of a file.
     pub fn new(file: Arc<dyn DiskFile>, end: u64) -> IndexedRecordReader {
         let blocks = vec![CachedFileBlock::default(); BLOCKS];
-        IndexedRecordReader {
-            file,
-            end,
-            blocks,
-            long: Vec::new(),
-            lost: UnverifiableByteRanges::default(),
-            read: 0,
-        }
+        let lost = UnverifiableByteRanges::default();
+        IndexedRecordReader { file, end, blocks, long: Vec::new(), lost, read: 0 }
     }
 
     pub fn end(&self) -> u64 {

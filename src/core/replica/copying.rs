@@ -41,13 +41,8 @@ impl FileCopy {
         copy: Arc<dyn DiskFile>,
         written: u64,
     ) -> FileCopy {
-        let state = FileCopyProgress { written, pending: Vec::new(), moved: 0 };
-        FileCopy {
-            source: source.clone(),
-            offered: offered.clone(),
-            copy,
-            state: Mutex::new(state),
-        }
+        let state = Mutex::new(FileCopyProgress { written, pending: Vec::new(), moved: 0 });
+        FileCopy { source: source.clone(), offered: offered.clone(), copy, state }
     }
 
     /// A read-only `DiskFile` view of this copy.
@@ -83,13 +78,13 @@ impl FileCopy {
 
     /// Reads the next `len` bytes from the source into memory.
     fn fetch(&self, state: &mut FileCopyProgress, len: usize) -> Result<(), DiskError> {
-        let have = state.pending.len();
+        let pending_len = state.pending.len();
         let offset = state.written + state.pending.len() as u64;
-        state.pending.resize(have + len, 0);
-        let read = self.ask(offset, &mut state.pending[have..]);
+        state.pending.resize(pending_len + len, 0);
+        let read = self.ask(offset, &mut state.pending[pending_len..]);
         match read {
             Ok(()) => state.moved += len as u64,
-            Err(_) => state.pending.truncate(have),
+            Err(_) => state.pending.truncate(pending_len),
         }
         read
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use sha1::{Digest, Sha1};
 
+use super::state::ReplicaState;
 use super::{FileOffer, ReplicaError, SharedSource, locked};
 use crate::shelf::{Scan, ScanItem, ScanResumePoint, announced_len};
 use crate::storage::DiskFile;
@@ -83,8 +84,7 @@ pub(super) fn tips(
 pub(super) fn parting(
     source: &SharedSource,
     offer: &FileOffer,
-    file: &Arc<dyn DiskFile>,
-    reached: &ScanResumePoint,
+    ReplicaState { file, reached, .. }: &ReplicaState,
 ) -> Result<CommonPrefix, ReplicaError> {
     let ends = ends(file, reached)?;
     let common = match common_bytes(source, offer, file, reached.end)? {

@@ -26,13 +26,12 @@ pub(super) enum Ancestry {
 /// Decides whether `offer` is a later generation of the replica's database. `tips` are those of the replica.
 pub(super) fn ancestry(
     source: &SharedSource,
-    have: &ReplicaState,
+    state: &ReplicaState,
     tips: &[Tip],
     offer: &FileOffer,
 ) -> Result<Ancestry, ReplicaError> {
-    let said = locked(source).provenance();
-    let (Some(said), Some((ours, tip)), Some(first)) = (said, have.reached.sealed, tips.first())
-    else {
+    let Some(reported) = locked(source).provenance() else { return Ok(Ancestry::Unknown) };
+    let Some(((ours, tip), first)) = state.reached.sealed.zip(tips.first()) else {
         return Ok(Ancestry::Unknown);
     };
     let Some((theirs, meta, _)) = offered_seal(source, offer)? else {
@@ -40,47 +39,44 @@ pub(super) fn ancestry(
     };
     let is_later =
         theirs.generation > ours.generation && theirs.cut >= tip.seq && meta.epoch >= tip.epoch;
-    let known = |number: u64| said.bases.iter().find(|base| base.generation.0 == number);
+    let known = |number: u64| reported.bases.iter().find(|base| base.generation.0 == number);
     let has_base = |hash| tips.iter().any(|tip| tip.chain == hash);
     let same_base = known(ours.generation.0).map(|base| has_base(base.base_hash));
     let same_cut = known(ours.generation.0 + 1)
         .filter(|next| next.cut <= tip.seq)
         .map(|next| has_base(next.cut_chain));
-    if !is_later
-        || same_base == Some(false)
-        || same_cut == Some(false)
-        || is_rolled_back(have, &said)
-    {
+    let is_contradicted = same_base == Some(false) || same_cut == Some(false);
+    if !is_later || is_contradicted || is_rolled_back(state, &reported) {
         return Ok(Ancestry::Unknown);
     }
     // Many clusters have the same first base. The time of their first election tells them apart.
-    let is_own_base = match known(ours.generation.0).filter(|_| same_base == Some(true)) {
-        Some(base) if base.cut.0 == 0 && have.origin.is_none() => {
-            let mut scan = Scan::up_to(have.file.clone(), have.reached.end)
+    let is_own_base = match known(ours.generation.0).filter(|base| has_base(base.base_hash)) {
+        Some(base) if base.cut.0 == 0 && state.origin.is_none() => {
+            let mut scan = Scan::up_to(state.file.clone(), state.reached.end)
                 .skipping_base()
                 .at_moment(Some(Moment::Seq(first.seq.next())));
             scan.finish(&mut |_| {})?;
-            let prefix = format!("{}/", said.cluster);
-            have.of.as_ref().is_some_and(|identity| identity.starts_with(&prefix))
+            let prefix = format!("{}/", reported.cluster);
+            state.of.as_ref().is_some_and(|identity| identity.starts_with(&prefix))
                 && base.since_us > 0
                 && scan.time_us().abs_diff(base.since_us) <= OPENED_WITHIN_US
         }
         base => base.is_some(),
     };
-    Ok(match have.origin {
-        Some(origin) if said.origin == Some(origin) => Ancestry::Proved,
+    Ok(match state.origin {
+        Some(origin) if reported.origin == Some(origin) => Ancestry::Proved,
         None if is_own_base || same_cut == Some(true) => Ancestry::Likely,
         _ => Ancestry::Unknown,
     })
 }
 
 /// Whether the replica's cluster has discarded commits on purpose since the replica's last transaction.
-pub(super) fn is_rolled_back(have: &ReplicaState, said: &Provenance) -> bool {
-    let is_own = have.origin.is_some() && have.origin == said.origin;
-    let epoch = have.reached.sealed.map(|(_, tip)| tip.epoch);
+pub(super) fn is_rolled_back(state: &ReplicaState, reported: &Provenance) -> bool {
+    let is_own = state.origin.is_some() && state.origin == reported.origin;
+    let epoch = state.reached.sealed.map(|(_, tip)| tip.epoch);
     is_own
-        && said.confirmed
-        && said.rollback.zip(epoch).is_some_and(|(rollback, epoch)| rollback > epoch)
+        && reported.confirmed
+        && reported.rollback.zip(epoch).is_some_and(|(rollback, epoch)| rollback > epoch)
 }
 
 /// The cut of the generation after this file, if the source is a node that remembers it.
@@ -88,7 +84,7 @@ pub(super) fn known_cut(
     source: &SharedSource,
     offer: &FileOffer,
 ) -> Result<Option<Seq>, ReplicaError> {
-    let Some(said) = locked(source).provenance() else { return Ok(None) };
+    let Some(reported) = locked(source).provenance() else { return Ok(None) };
     let generation = offered_seal(source, offer)?.map_or(1, |(seal, ..)| seal.generation.0);
-    Ok(said.bases.iter().find(|base| base.generation.0 == generation + 1).map(|base| base.cut))
+    Ok(reported.bases.iter().find(|base| base.generation.0 == generation + 1).map(|base| base.cut))
 }

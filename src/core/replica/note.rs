@@ -96,16 +96,9 @@ impl ReplicaResumeNote {
 
     /// The note of the replica `replica`; None if it is missing or cannot be understood.
     pub fn read(disk: &dyn Disk, replica: &str) -> Result<Option<ReplicaResumeNote>, DiskError> {
-        let name = note_name(replica);
-        if !disk.exists(&name)? {
-            return Ok(None);
-        }
-        let note = disk.open(&name)?;
-        let mut text = vec![0; note.len()?.min(1 << 16) as usize];
-        note.read_at(0, &mut text)?;
-        Ok(serde_json::from_slice(&text)
-            .ok()
-            .filter(|note: &ReplicaResumeNote| note.version == VERSION))
+        let text = whole::read_if_exists(disk, &note_name(replica), 1 << 16)?;
+        let note = text.and_then(|text| serde_json::from_slice::<ReplicaResumeNote>(&text).ok());
+        Ok(note.filter(|note| note.version == VERSION))
     }
 
     /// Whether the note is about this file.

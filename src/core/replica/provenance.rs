@@ -15,8 +15,8 @@ impl Origin {
     /// The reverse of `Display`.
     pub fn from_hex(text: &str) -> Option<Origin> {
         let is_hex = text.len() == 32 && text.bytes().all(|digit| digit.is_ascii_hexdigit());
-        let number = u128::from_str_radix(text, 16).ok().filter(|_| is_hex)?;
-        Some(Origin(number.to_be_bytes()))
+        let number = u128::from_str_radix(text, 16).ok()?;
+        is_hex.then_some(Origin(number.to_be_bytes()))
     }
 }
 

@@ -91,16 +91,16 @@ impl Replica {
             Some(moment) => file_at(source, offers, moment)?,
             None => &offers[0],
         };
-        let (mut have, pulled) = self.copy(source, offer, until)?;
+        let (mut state, pulled) = self.copy(source, offer, until)?;
         if let Some(why) = until.and_then(|moment| pulled.lacks(moment, offer == &offers[0])) {
-            drop(have);
+            drop(state);
             self.discard_part()?;
             return Err(ReplicaError::Refused(why));
         }
-        have.compared_with(source, offer);
+        state.compared_with(source, offer);
         self.copies += 1;
-        self.take_name(&have)?;
-        Ok(self.in_step(have, Report { way: UpdateMethod::Begun, ..pulled.report() }))
+        self.take_name(&state)?;
+        Ok(self.in_step(state, Report { way: UpdateMethod::Begun, ..pulled.report() }))
     }
 
     /// Copies a file under the name of an unfinished replica. Continues an interrupted copy.
@@ -158,9 +158,9 @@ impl Replica {
             return Ok(None);
         }
         let range = synced.saturating_sub(TAIL_BYTES)..synced;
-        let there = locked(source).hashes(offer.id, range, TAIL_BYTES)?;
+        let theirs = locked(source).hashes(offer.id, range, TAIL_BYTES)?;
         let same =
-            there.is_none_or(|there| there == [tail_hash(&*file, synced).unwrap_or_default()]);
+            theirs.is_none_or(|theirs| theirs == [tail_hash(&*file, synced).unwrap_or_default()]);
         Ok(same.then_some(synced))
     }
 
@@ -217,9 +217,9 @@ impl Replica {
     }
 
     /// Gives the new file the replica's name. After a crash before the rename, the next run finds and uses the file.
-    pub(super) fn take_name(&mut self, have: &ReplicaState) -> Result<(), ReplicaError> {
+    pub(super) fn take_name(&mut self, state: &ReplicaState) -> Result<(), ReplicaError> {
         let part = self.part();
-        have.to_note()?.write(&*self.disk, &part)?;
+        state.to_note()?.write(&*self.disk, &part)?;
         self.disk.rename(&part, &self.name)?;
         self.disk.sync_dir()?;
         self.disk.rename(&note_name(&part), &note_name(&self.name))?;

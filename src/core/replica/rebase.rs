@@ -46,7 +46,7 @@ pub(super) enum SameDatabaseEvidence {
 
 /// The packed file, durable under its temporary name.
 pub(super) struct RebasedFile {
-    pub have: ReplicaState,
+    pub state: ReplicaState,
     pub moved: u64,
     pub unfinished: u64,
     /// Why the file could not be verified. It was still built, because the user gave `--rebase`.
@@ -72,6 +72,10 @@ impl MapShapeAndSeal {
             let end = at + bytes.len() as u64;
             Ok(locked(source).read(offer.id, at, bytes, end)?)
         })
+    }
+
+    fn read_local(file: &Arc<dyn DiskFile>) -> Result<MapShapeAndSeal, ReplicaError> {
+        MapShapeAndSeal::of(file.name(), file.len()?, &mut |at, bytes| Ok(file.read_at(at, bytes)?))
     }
 
     /// The transaction that gives the file's earliest state: the seal, or after a restore the first of a later epoch.
@@ -137,9 +141,7 @@ impl MapShapeAndSeal {
 
 /// What identifies the base of a file: its generation and base hash. For a plain file, the hash of the whole base.
 pub fn base_of(file: &Arc<dyn DiskFile>) -> Result<(Option<Generation>, Chain), ReplicaError> {
-    let head = MapShapeAndSeal::of(file.name(), file.len()?, &mut |at, bytes| {
-        Ok(file.read_at(at, bytes)?)
-    })?;
+    let head = MapShapeAndSeal::read_local(file)?;
     Ok(match head.seal {
         Some((info, _, chain)) => (Some(info.generation), chain),
         None => (None, hash_before(file, head.map.end())?),
@@ -150,12 +152,7 @@ pub fn base_of(file: &Arc<dyn DiskFile>) -> Result<(Option<Generation>, Chain), 
 pub fn seal_of(
     file: &Arc<dyn DiskFile>,
 ) -> Result<Option<(SealInfo, TxMeta, Chain)>, ReplicaError> {
-    Ok(MapShapeAndSeal::of(
-        file.name(),
-        file.len()?,
-        &mut |at, bytes| Ok(file.read_at(at, bytes)?),
-    )?
-    .seal)
+    Ok(MapShapeAndSeal::read_local(file)?.seal)
 }
 
 /// Like `seal_of`, for a file of the source.
@@ -225,11 +222,11 @@ impl Replica {
     pub(super) fn rebase(
         &mut self,
         source: &SharedSource,
-        have: &ReplicaState,
+        state: &ReplicaState,
         onto: &FileOffer,
         proof: &SameDatabaseEvidence,
     ) -> Result<RebasedFile, ReplicaError> {
-        let rebased = self.build(source, have, onto, proof);
+        let rebased = self.build(source, state, onto, proof);
         let why = match &rebased {
             Ok(RebasedFile { doubt: Some(why), .. }) if !self.options.rebase => why.clone(),
             Err(ReplicaError::Diverged(why)) => why.clone(),
@@ -243,7 +240,7 @@ impl Replica {
     fn build(
         &mut self,
         source: &SharedSource,
-        have: &ReplicaState,
+        state: &ReplicaState,
         onto: &FileOffer,
         proof: &SameDatabaseEvidence,
     ) -> Result<RebasedFile, ReplicaError> {
@@ -252,15 +249,15 @@ impl Replica {
             SameDatabaseEvidence::Seal(info) => Some(Moment::Seq(info.cut)),
             SameDatabaseEvidence::Objects => None,
         };
-        let old = FilePrefix::of(have.file.clone(), have.reached.end);
+        let old = FilePrefix::of(state.file.clone(), state.reached.end);
         let mut objects = ObjectLocations::of(old, until, &mut |_, _| {})?;
         let file = self.disk.create(&self.part())?;
         let mut moved = fetch(source, onto, &*file, 0..16)?;
         moved += fetch(source, onto, &*file, map.start..map.end())?;
         let order = OffsetMap::open(&file, map.start)?;
         let order = order.ok_or_else(|| SourceError::Lost(format!("{} has changed", onto.name)))?;
-        let laid = objects.lay_out(&order, &*file)?;
-        if let Some(oid) = laid.unknown
+        let layout = objects.lay_out(&order, &*file)?;
+        if let Some(oid) = layout.unknown
             && *proof == SameDatabaseEvidence::Objects
             && !self.options.rebase
         {
@@ -269,7 +266,7 @@ impl Replica {
                 onto.name, self.name
             )));
         }
-        for gap in laid.gaps {
+        for gap in layout.gaps {
             moved += fetch(source, onto, &*file, gap)?;
         }
         if *proof == SameDatabaseEvidence::Objects {
@@ -284,8 +281,10 @@ impl Replica {
             pulled => pulled?,
         };
         let doubt = match proof {
-            SameDatabaseEvidence::Seal(info) => lost_after(info.cut, have, &file, &pulled.reached)?
-                .map(|seq| format!("{} lacks seq {seq} of {}", onto.name, self.name)),
+            SameDatabaseEvidence::Seal(info) => {
+                lost_after(info.cut, state, &file, &pulled.reached)?
+                    .map(|seq| format!("{} lacks seq {seq} of {}", onto.name, self.name))
+            }
             SameDatabaseEvidence::Objects => {
                 let new = FilePrefix::of(file.clone(), pulled.reached.end);
                 objects.lost_in(&new)?.map(|oid| {
@@ -293,9 +292,9 @@ impl Replica {
                 })
             }
         };
-        let have = ReplicaState::fresh(file, pulled.reached, onto);
+        let state = ReplicaState::fresh(file, pulled.reached, onto);
         let moved = moved + pulled.moved;
-        Ok(RebasedFile { have, moved, unfinished: pulled.unfinished, doubt })
+        Ok(RebasedFile { state, moved, unfinished: pulled.unfinished, doubt })
     }
 }
 
@@ -343,16 +342,16 @@ fn equalize(
 /// The first transaction after the cut that is in the replica, but missing or different in the new file.
 fn lost_after(
     cut: Seq,
-    have: &ReplicaState,
+    state: &ReplicaState,
     new: &Arc<dyn DiskFile>,
     reached: &ScanResumePoint,
 ) -> Result<Option<Seq>, ReplicaError> {
-    let Some((_, tip)) = have.reached.sealed.filter(|(_, tip)| tip.seq > cut) else {
+    let Some((_, tip)) = state.reached.sealed.filter(|(_, tip)| tip.seq > cut) else {
         return Ok(None);
     };
     // A restore discards the objects of these transactions, and keeps their chain records.
     let with_objects = !seal_of(new)?.is_some_and(|(_, seal, _)| seal.is_restore());
-    let ours = contents(&have.file, have.reached.end, cut, tip.seq, with_objects)?;
+    let ours = contents(&state.file, state.reached.end, cut, tip.seq, with_objects)?;
     let theirs = contents(new, reached.end, cut, tip.seq, with_objects)?;
     Ok(ours.into_iter().find(|(seq, hash)| theirs.get(seq) != Some(hash)).map(|(seq, _)| seq))
 }

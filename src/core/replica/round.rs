@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use sha1::{Digest, Sha1};
 
-use super::explain::{self, CommonPrefix};
+use super::explain;
 use super::lineage::{self, Ancestry};
 use super::note::tail_hash;
 use super::pull::CopyRange;
@@ -79,7 +79,7 @@ pub struct Replica {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) name: String,
     pub(super) options: Options,
-    pub(super) have: Option<ReplicaState>,
+    pub(super) state: Option<ReplicaState>,
     pub(super) progress: Box<dyn FnMut(u64, u64) + Send>,
     pub(super) hashing: fn() -> Box<dyn IncrementalSha1>,
     pub(super) watch: ReplicaChangeDetector,
@@ -108,7 +108,7 @@ impl Replica {
             disk,
             name: name.to_owned(),
             options,
-            have: None,
+            state: None,
             progress,
             hashing,
             watch: ReplicaChangeDetector::default(),
@@ -140,8 +140,8 @@ impl Replica {
             return Err(SourceError::Lost("the source has no file".to_owned()).into());
         }
         self.load()?;
-        let report = match self.have.take() {
-            Some(have) => self.follow(source, &offers, have),
+        let report = match self.state.take() {
+            Some(state) => self.follow(source, &offers, state),
             None => self.begin(source, &offers),
         };
         self.watch.after_own_changes();
@@ -152,53 +152,55 @@ impl Replica {
         &mut self,
         source: &SharedSource,
         offers: &[FileOffer],
-        mut have: ReplicaState,
+        mut state: ReplicaState,
     ) -> Result<Report, ReplicaError> {
         for (nth, offer) in offers.iter().enumerate() {
-            if have.reached.end > 0 && self.is_beginning_of(source, &have, offer)? {
-                return self.advance(source, offers, have, nth, Report::default());
+            if state.reached.end > 0 && self.is_beginning_of(source, &state, offer)? {
+                return self.advance(source, offers, state, nth, Report::default());
             }
         }
-        if let Some(why) = have.damage_beside(source, offers)? {
+        if let Some(why) = state.damage_beside(source, offers)? {
             self.remark = Some(format!("{} was damaged or changed: {why}", self.name));
-            return self.replace(source, &offers[0], &have);
+            return self.replace(source, &offers[0], &state);
         }
-        if have.reached.end == 0 {
+        if state.reached.end == 0 {
             if self.options.rebase {
-                return self.replace(source, &offers[0], &have);
+                return self.replace(source, &offers[0], &state);
             }
             return Err(ReplicaError::Refused(format!(
                 "{}\n{} is unchanged. With --rebase the source is copied again, and the current file is kept under \
                  another name",
-                have.damage.unwrap_or_default(),
+                state.damage.unwrap_or_default(),
                 self.name
             )));
         }
-        let is_shorter = offers[0].len < have.reached.end;
-        if is_shorter && self.parting(source, &offers[0], &have)?.is_source_whole {
-            if self.options.rebase || self.is_rolled_back(source, &have) {
-                return self.replace(source, &offers[0], &have);
+        let is_shorter = offers[0].len < state.reached.end;
+        if is_shorter && explain::parting(source, &offers[0], &state)?.is_source_whole {
+            if self.options.rebase || self.is_rolled_back(source, &state) {
+                return self.replace(source, &offers[0], &state);
             }
-            if have.was_extended(&offers[0]) {
+            if state.was_extended(&offers[0]) {
                 return Err(ReplicaError::Diverged(format!(
                     "something else has added transactions to {} since the last run",
                     self.name
                 )));
             }
-            if have.file.len()? == have.reached.end {
-                have.make_durable()?;
+            if state.file.len()? == state.reached.end {
+                state.make_durable()?;
             }
-            have.offer = None;
-            return Ok(self.in_step(have, Report { way: UpdateMethod::Ahead, ..Report::default() }));
+            state.offer = None;
+            return Ok(
+                self.in_step(state, Report { way: UpdateMethod::Ahead, ..Report::default() })
+            );
         }
         let mut report = Report::default();
-        match self.cross_pack(source, offers, &have, &mut report) {
+        match self.cross_pack(source, offers, &state, &mut report) {
             Ok((moved, nth)) => self.advance(source, offers, moved, nth, report),
-            Err(ReplicaError::Diverged(_)) if self.is_rolled_back(source, &have) => {
-                self.replace(source, &offers[0], &have)
+            Err(ReplicaError::Diverged(_)) if self.is_rolled_back(source, &state) => {
+                self.replace(source, &offers[0], &state)
             }
             Err(ReplicaError::Diverged(why)) => {
-                let parting = self.parting(source, &offers[0], &have)?;
+                let parting = explain::parting(source, &offers[0], &state)?;
                 Err(ReplicaError::Diverged(format!("{why}. {parting}")))
             }
             Err(error) => Err(error),
@@ -206,9 +208,10 @@ impl Replica {
     }
 
     /// Whether the cluster has recorded that it discarded commits after the replica's last one. Leaves a remark if so.
-    fn is_rolled_back(&mut self, source: &SharedSource, have: &ReplicaState) -> bool {
+    fn is_rolled_back(&mut self, source: &SharedSource, state: &ReplicaState) -> bool {
         let provenance = locked(source).provenance();
-        let is_rolled_back = provenance.is_some_and(|said| lineage::is_rolled_back(have, &said));
+        let is_rolled_back =
+            provenance.is_some_and(|reported| lineage::is_rolled_back(state, &reported));
         if is_rolled_back {
             let name = &self.name;
             self.remark = Some(format!(
@@ -224,35 +227,26 @@ impl Replica {
         &mut self,
         source: &SharedSource,
         offers: &[FileOffer],
-        have: &ReplicaState,
+        state: &ReplicaState,
         report: &mut Report,
     ) -> Result<(ReplicaState, usize), ReplicaError> {
-        let tips = explain::tips(&have.file, &have.reached)?;
+        let tips = explain::tips(&state.file, &state.reached)?;
         for (nth, offer) in offers.iter().enumerate() {
             if let Some(proof) = seal_proof(source, offer, &tips)? {
-                return Ok((self.move_onto(source, have, offer, &proof, report)?, nth));
+                return Ok((self.move_onto(source, state, offer, &proof, report)?, nth));
             }
         }
         // The oldest file first, so that an archive gets as many transactions as are left.
         for (nth, offer) in offers.iter().enumerate().rev() {
-            let ancestry = lineage::ancestry(source, have, &tips, offer)?;
+            let ancestry = lineage::ancestry(source, state, &tips, offer)?;
             if ancestry != Ancestry::Unknown {
                 let until = next_cut(source, offers, nth)?;
                 let (new, pulled) = self.copy(source, offer, until)?;
                 report.moved += pulled.moved;
-                return Ok((self.succeed(have, new, ancestry, report)?, nth));
+                return Ok((self.succeed(state, new, ancestry, report)?, nth));
             }
         }
-        Ok((self.move_onto(source, have, &offers[0], &SameDatabaseEvidence::Objects, report)?, 0))
-    }
-
-    fn parting(
-        &self,
-        source: &SharedSource,
-        offer: &FileOffer,
-        have: &ReplicaState,
-    ) -> Result<CommonPrefix, ReplicaError> {
-        explain::parting(source, offer, &have.file, &have.reached)
+        Ok((self.move_onto(source, state, &offers[0], &SameDatabaseEvidence::Objects, report)?, 0))
     }
 
     /// Updates a replica that is a prefix of `offers[nth]`. The files before that one in the list were created by later
@@ -261,20 +255,20 @@ impl Replica {
         &mut self,
         source: &SharedSource,
         offers: &[FileOffer],
-        mut have: ReplicaState,
+        mut state: ReplicaState,
         mut nth: usize,
         mut report: Report,
     ) -> Result<Report, ReplicaError> {
         loop {
             let until = next_cut(source, offers, nth)?;
-            self.append(source, &offers[nth], &mut have, until, &mut report)?;
+            self.append(source, &offers[nth], &mut state, until, &mut report)?;
             if nth == 0 {
-                have.compared_with(source, &offers[0]);
-                return Ok(self.in_step(have, report));
+                state.compared_with(source, &offers[0]);
+                return Ok(self.in_step(state, report));
             }
             // One pack at a time: the next file may be verifiable only by transactions of the file that was just
             // copied.
-            (have, _) = self.cross_pack(source, &offers[nth - 1..nth], &have, &mut report)?;
+            (state, _) = self.cross_pack(source, &offers[nth - 1..nth], &state, &mut report)?;
             nth -= 1;
         }
     }
@@ -283,33 +277,28 @@ impl Replica {
         &mut self,
         source: &SharedSource,
         offer: &FileOffer,
-        have: &mut ReplicaState,
+        state: &mut ReplicaState,
         until: Option<Moment>,
         report: &mut Report,
     ) -> Result<(), ReplicaError> {
-        let cut = self.clear_rest(source, offer, have)?;
-        if let Some(why) = have.damage.take() {
+        let cut = self.clear_rest(source, offer, state)?;
+        if let Some(why) = state.damage.take() {
             self.remark = Some(format!("{} was damaged or changed: {why}", self.name));
         }
         report.cut = cut.or(report.cut.take());
-        have.make_durable()?;
-        have.of = Some(offer.identity.clone());
-        let before = have.reached;
+        state.make_durable()?;
+        state.of = Some(offer.identity.clone());
+        let before = state.reached;
         if offer.len > before.end {
-            let wanted = CopyRange {
-                written: before.end,
-                from: Some(before),
-                until,
-                ..CopyRange::default()
-            };
-            let pulled = self.pull(source, offer, &have.file, wanted)?;
-            have.reached = pulled.reached;
-            have.synced = pulled.reached.end;
+            let wanted = CopyRange { written: before.end, from: Some(before), until, notes: None };
+            let pulled = self.pull(source, offer, &state.file, wanted)?;
+            state.reached = pulled.reached;
+            state.synced = pulled.reached.end;
             report.transactions += pulled.transactions;
             report.moved += pulled.moved;
             report.unfinished = pulled.unfinished;
         }
-        if report.way == UpdateMethod::InStep && have.reached.end > before.end {
+        if report.way == UpdateMethod::InStep && state.reached.end > before.end {
             report.way = UpdateMethod::Appended;
         }
         Ok(())
@@ -319,17 +308,17 @@ impl Replica {
     fn move_onto(
         &mut self,
         source: &SharedSource,
-        have: &ReplicaState,
+        state: &ReplicaState,
         onto: &FileOffer,
         proof: &SameDatabaseEvidence,
         report: &mut Report,
     ) -> Result<ReplicaState, ReplicaError> {
-        let RebasedFile { have: new, moved, unfinished, doubt } =
-            self.rebase(source, have, onto, proof)?;
+        let RebasedFile { state: new, moved, unfinished, doubt } =
+            self.rebase(source, state, onto, proof)?;
         report.moved += moved;
         report.unfinished = unfinished;
         let ancestry = if doubt.is_none() { Ancestry::Proved } else { Ancestry::Unknown };
-        self.succeed(have, new, ancestry, report)
+        self.succeed(state, new, ancestry, report)
     }
 
     /// Copies a file of the source, and keeps the present replica under another name.
@@ -337,11 +326,11 @@ impl Replica {
         &mut self,
         source: &SharedSource,
         offer: &FileOffer,
-        have: &ReplicaState,
+        state: &ReplicaState,
     ) -> Result<Report, ReplicaError> {
         let (new, pulled) = self.copy(source, offer, None)?;
         let mut report = pulled.report();
-        let mut new = self.succeed(have, new, Ancestry::Unknown, &mut report)?;
+        let mut new = self.succeed(state, new, Ancestry::Unknown, &mut report)?;
         new.compared_with(source, offer);
         Ok(self.in_step(new, report))
     }
@@ -372,16 +361,16 @@ impl Replica {
         Ok(new)
     }
 
-    pub(super) fn in_step(&mut self, mut have: ReplicaState, report: Report) -> Report {
-        let report = Report { len: have.reached.end, newest: have.newest(), ..report };
+    pub(super) fn in_step(&mut self, mut state: ReplicaState, report: Report) -> Report {
+        let report = Report { len: state.reached.end, newest: state.newest(), ..report };
         // Once is enough; the next rounds compare only the last bytes.
         self.options.verify_all = false;
-        if have.is_changed {
+        if state.is_changed {
             self.watch.trust();
         }
-        have.is_changed = false;
-        have.note = None;
-        self.have = Some(have);
+        state.is_changed = false;
+        state.note = None;
+        self.state = Some(state);
         report
     }
 
@@ -390,37 +379,38 @@ impl Replica {
     fn is_beginning_of(
         &self,
         source: &SharedSource,
-        have: &ReplicaState,
+        state: &ReplicaState,
         offer: &FileOffer,
     ) -> Result<bool, ReplicaError> {
-        let end = have.reached.end;
-        let chain = have.reached.chain();
+        let end = state.reached.end;
+        let chain = state.reached.chain();
         if offer.len < end {
             return Ok(false);
         }
         let reads_all = self.options.verify_all;
-        let is_known = have.of.as_ref() == Some(&offer.identity) && !reads_all && !have.is_changed;
+        let is_known =
+            state.of.as_ref() == Some(&offer.identity) && !reads_all && !state.is_changed;
         let from = if is_known { end.saturating_sub(TAIL_BYTES) } else { 0 };
         let mut source = locked(source);
-        let there = if chain.is_some() && !reads_all {
+        let theirs = if chain.is_some() && !reads_all {
             None
         } else {
             source.hashes(offer.id, from..end, end)?
         };
-        match (there, chain) {
-            (Some(there), _) => {
-                let here = if is_known {
-                    tail_hash(&*have.file, end)?
+        match (theirs, chain) {
+            (Some(theirs), _) => {
+                let ours = if is_known {
+                    tail_hash(&*state.file, end)?
                 } else {
-                    hash_before(&have.file, end)?
+                    hash_before(&state.file, end)?
                 };
-                Ok(there == [here])
+                Ok(theirs == [ours])
             }
             // The replica was verified by its chain, so these 20 bytes stand for everything before them.
             (None, Some(chain)) => {
-                let mut there = Chain::ZERO;
-                source.read(offer.id, end - Chain::LEN as u64, &mut there.0, end)?;
-                Ok(there == chain)
+                let mut theirs = Chain::ZERO;
+                source.read(offer.id, end - Chain::LEN as u64, &mut theirs.0, end)?;
+                Ok(theirs == chain)
             }
             (None, None) => Ok(false),
         }
@@ -432,10 +422,10 @@ impl Replica {
         &mut self,
         source: &SharedSource,
         offer: &FileOffer,
-        have: &ReplicaState,
+        state: &ReplicaState,
     ) -> Result<Option<String>, ReplicaError> {
-        let from = have.reached.end;
-        let to = have.file.len()?;
+        let from = state.reached.end;
+        let to = state.file.len()?;
         if from == to {
             return Ok(None);
         }
@@ -445,7 +435,7 @@ impl Replica {
             let len = (both - at).min(PIECE) as usize;
             let mut ours = vec![0; len];
             let mut theirs = vec![0; len];
-            have.file.read_at(at, &mut ours)?;
+            state.file.read_at(at, &mut ours)?;
             locked(source).read(offer.id, at, &mut theirs, both)?;
             if ours != theirs {
                 break;
@@ -453,17 +443,13 @@ impl Replica {
             at += len as u64;
         }
         // A file system returns zeros for bytes that never reached the disk.
-        if at == to || trailing_zeros(&have.file, at, to)? == at {
-            have.file.truncate(from)?;
+        if at == to || trailing_zeros(&state.file, at, to)? == at {
+            state.file.truncate(from)?;
             return Ok(None);
         }
         let name = format!("{}.cut-{from}", self.name);
-        Shelf::cut_torn(
-            &*self.disk,
-            &self.name,
-            &TornTail { offset: from, len: to - from },
-            &name,
-        )?;
+        let torn = TornTail { offset: from, len: to - from };
+        Shelf::cut_torn(&*self.disk, &self.name, &torn, &name)?;
         Ok(Some(name))
     }
 }

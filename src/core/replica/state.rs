@@ -55,8 +55,8 @@ impl Replica {
     /// Opens the replica if it exists and is not open. Each round does this too.
     pub fn load(&mut self) -> Result<(), ReplicaError> {
         self.watch.look();
-        self.have = match self.have.take() {
-            Some(have) if have.file.is_named(&self.name)? => Some(have),
+        self.state = match self.state.take() {
+            Some(state) if state.file.is_named(&self.name)? => Some(state),
             Some(_) => {
                 self.copies += 1;
                 self.open()?
@@ -68,40 +68,42 @@ impl Replica {
 
     /// The file after the last round, and the end of its last complete transaction.
     pub fn file(&self) -> Option<(Arc<dyn DiskFile>, u64)> {
-        self.have.as_ref().map(|have| (have.file.clone(), have.reached.end))
+        self.state.as_ref().map(|state| (state.file.clone(), state.reached.end))
     }
 
     /// The open replica, unless it may be damaged.
     pub fn held(&self) -> Option<ReplicaFile> {
         // Only the source can tell whether a plain file has the right bytes.
-        let is_sound = |have: &&ReplicaState| {
-            have.damage.is_none() && (!have.is_changed || have.reached.chain().is_some())
+        let is_sound = |state: &&ReplicaState| {
+            state.damage.is_none() && (!state.is_changed || state.reached.chain().is_some())
         };
-        self.have.as_ref().filter(is_sound).map(|have| have.held(self.copies))
+        self.state.as_ref().filter(is_sound).map(|state| state.held(self.copies))
     }
 
     /// Sets `ReplicaFile::archived`, unless the replica has been replaced since `copy`.
     pub fn note_archived(&mut self, copy: u64, object: String) {
-        if let Some(have) = self.have.as_mut().filter(|_| copy == self.copies) {
-            have.archived = Some(object);
+        if let Some(state) = &mut self.state
+            && copy == self.copies
+        {
+            state.archived = Some(object);
         }
     }
 
     /// Writes the note, unless it is up to date.
     pub fn keep_note(&mut self) -> Result<(), DiskError> {
         let is_known =
-            |have: &&mut ReplicaState| have.synced == have.reached.end && have.damage.is_none();
-        let Some(have) = self.have.as_mut().filter(is_known) else { return Ok(()) };
-        let stamp = self.watch.trusted_stamp().filter(|_| !have.is_changed);
-        let is_current = have.noted.as_ref().is_some_and(|noted| {
-            (noted.synced, &noted.stamp, &noted.archived) == (have.synced, &stamp, &have.archived)
-                && noted.origin == have.origin.map(|origin| origin.to_string())
+            |state: &&mut ReplicaState| state.synced == state.reached.end && state.damage.is_none();
+        let Some(state) = self.state.as_mut().filter(is_known) else { return Ok(()) };
+        let stamp = if state.is_changed { None } else { self.watch.trusted_stamp() };
+        let is_current = state.noted.as_ref().is_some_and(|noted| {
+            (noted.synced, &noted.stamp, &noted.archived) == (state.synced, &stamp, &state.archived)
+                && noted.origin == state.origin.map(|origin| origin.to_string())
         });
         if !is_current {
-            let mut note = have.to_note()?;
+            let mut note = state.to_note()?;
             note.stamp = stamp;
             note.write(&*self.disk, &self.name)?;
-            have.noted = Some(note);
+            state.noted = Some(note);
         }
         Ok(())
     }
@@ -124,9 +126,11 @@ impl Replica {
         let stamp = fitting.as_ref().and_then(|note| note.stamp.as_deref());
         let is_changed = self.watch.is_changed_since(stamp);
         let noted = fitting.as_ref().and_then(ReplicaResumeNote::reached);
-        let mut scan = match noted.filter(|_| !is_changed && !self.options.verify_all) {
-            Some(reached) => Scan::going_on(file.clone(), len, &reached),
-            None => Scan::up_to(file.clone(), len),
+        let mut scan = match noted {
+            Some(reached) if !is_changed && !self.options.verify_all => {
+                Scan::going_on(file.clone(), len, &reached)
+            }
+            _ => Scan::up_to(file.clone(), len),
         };
         let error = loop {
             match scan.step(STEP_BYTES, &mut |_: ScanItem<'_>| {}) {
@@ -191,14 +195,9 @@ impl ReplicaState {
     }
 
     pub fn held(&self, copy: u64) -> ReplicaFile {
-        let ReplicaState { file, reached, origin, archived, .. } = self;
-        ReplicaFile {
-            file: file.clone(),
-            end: reached.end,
-            origin: *origin,
-            copy,
-            archived: archived.clone(),
-        }
+        let archived = self.archived.clone();
+        let end = self.reached.end;
+        ReplicaFile { file: self.file.clone(), end, origin: self.origin, copy, archived }
     }
 
     pub fn to_note(&self) -> Result<ReplicaResumeNote, DiskError> {
@@ -213,7 +212,8 @@ impl ReplicaState {
     /// Records that the replica is the beginning of this file.
     pub fn compared_with(&mut self, source: &SharedSource, offer: &FileOffer) {
         self.offer = Some(offer.clone());
-        self.origin = locked(source).provenance().and_then(|said| said.origin).or(self.origin);
+        self.origin =
+            locked(source).provenance().and_then(|reported| reported.origin).or(self.origin);
     }
 
     /// For a replica that is not a prefix of any of `offers`: describes its damage, if its note shows that the source
@@ -229,7 +229,7 @@ impl ReplicaState {
         if self.damage.is_none() && !may_differ {
             return Ok(None);
         }
-        let origin = locked(source).provenance().and_then(|said| said.origin);
+        let origin = locked(source).provenance().and_then(|reported| reported.origin);
         let mut is_same = self.damage.is_some() && origin.is_some() && origin == origin_of(note);
         for offer in offers {
             is_same = is_same || note.fits_offer(source, offer)?;

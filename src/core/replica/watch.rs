@@ -70,7 +70,7 @@ impl ReplicaChangeDetector {
 
     /// The stamp for a note; None while the file may have been changed.
     pub fn trusted_stamp(&self) -> Option<String> {
-        self.own.clone().filter(|_| self.changes == self.cleared && !self.is_damaged)
+        if self.changes == self.cleared && !self.is_damaged { self.own.clone() } else { None }
     }
 }
 
@@ -89,15 +89,15 @@ impl Replica {
     /// Reads about `budget` more bytes of the replica; call it after a round. Returns whether that has ended a pass
     /// over the file. If the pass finds damage, the next round repairs it.
     pub fn reread(&mut self, source: &SharedSource, budget: u64) -> Result<bool, ReplicaError> {
-        let Some(have) = &mut self.have else { return Ok(true) };
-        let end = have.reached.end;
-        let pass = have.pass.get_or_insert_with(|| ReplicaScrubPass {
-            scan: have.reached.chain().map(|_| Scan::up_to(have.file.clone(), end)),
+        let Some(state) = &mut self.state else { return Ok(true) };
+        let end = state.reached.end;
+        let pass = state.pass.get_or_insert_with(|| ReplicaScrubPass {
+            scan: state.reached.chain().map(|_| Scan::up_to(state.file.clone(), end)),
             at: 0,
             end,
             changes: self.watch.changes,
         });
-        let is_sound = match (&mut pass.scan, &have.offer) {
+        let is_sound = match (&mut pass.scan, &state.offer) {
             (Some(scan), _) => {
                 let progress = scan.step(budget, &mut |_: ScanItem<'_>| {});
                 pass.at = scan.position().0;
@@ -108,7 +108,7 @@ impl Replica {
                 let range = pass.at..pass.end.min(pass.at + budget);
                 let mut ours = vec![0; (range.end - range.start) as usize];
                 let theirs = locked(source).hashes(offer.id, range.clone(), budget)?;
-                let read = have.file.read_at(range.start, &mut ours);
+                let read = state.file.read_at(range.start, &mut ours);
                 pass.at = range.end;
                 read.is_ok()
                     && theirs.is_none_or(|hash| hash == [Chain(Sha1::digest(&ours).into())])
@@ -118,13 +118,13 @@ impl Replica {
         };
         if !is_sound {
             self.watch.is_damaged = true;
-            self.have = None;
+            self.state = None;
             return Ok(true);
         }
         let is_over = pass.at == pass.end;
         if is_over {
             self.watch.cleared = self.watch.cleared.max(pass.changes);
-            have.pass = None;
+            state.pass = None;
         }
         Ok(is_over)
     }

@@ -8,12 +8,13 @@
 use std::sync::Arc;
 
 use super::reader::hash_before;
+use super::store::corrupt;
 use super::{
     OidMap, OpenedShelf, Scan, ScanItem, ScanResult, SealInfo, ShelfError, ShelfLoader, TornTail,
     TransactionKind, TxMeta, index_file, transaction,
 };
 use crate::storage::{BlockSums, Disk, DiskFile};
-use crate::types::{Chain, CommitId, Epoch, Generation, Oid, Seq, Tip};
+use crate::types::{CommitId, Generation, Oid, Seq, Tip};
 
 /// The result of `adopt`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -34,9 +35,9 @@ pub struct Adopted {
 /// `Corrupt` and `NotShelf` if it cannot be adopted. After these errors nothing was written.
 pub fn adopt(disk: &dyn Disk, name: &str) -> Result<Adopted, ShelfError> {
     let mut scan = Scan::new(disk.open(name)?, None)?;
-    let mut seen = AdoptionScanSummary::default();
-    let end = scan.finish(&mut |found| seen.note(&found))?;
-    seal(name, &mut scan, seen, end)
+    let mut summary = AdoptionScanSummary::default();
+    let end = scan.finish(&mut |found| summary.note(&found))?;
+    seal(name, &mut scan, summary, end)
 }
 
 /// A file that was verified in one pass, and adopted if it was plain.
@@ -54,21 +55,17 @@ impl VerifiedFile {
         let file = disk.open(name)?;
         let bytes = file.len()?;
         let scan = Scan::up_to(file.clone(), bytes).keeping_sums(BlockSums::new(0));
-        let mut opening = ShelfLoader::by(name, scan);
-        let mut seen = AdoptionScanSummary::default();
-        let mut end = run(&mut opening, &mut seen)?;
-        if opening.scan().sealed().is_some() {
+        let mut loader = ShelfLoader::by(name, scan);
+        let mut summary = AdoptionScanSummary::default();
+        let mut end = run(&mut loader, &mut summary)?;
+        if loader.scan().sealed().is_some() {
             file.sync()?;
         } else {
-            seal(name, opening.scan(), seen, end)?;
-            opening.scan().go_on(None)?;
-            end = run(&mut opening, &mut AdoptionScanSummary::default())?;
+            seal(name, loader.scan(), summary, end)?;
+            loader.scan().go_on(None)?;
+            end = run(&mut loader, &mut AdoptionScanSummary::default())?;
         }
-        Ok(VerifiedFile {
-            opened: opening.opened(end)?,
-            bytes,
-            sums: opening.scan().sums().clone(),
-        })
+        Ok(VerifiedFile { opened: loader.opened(end)?, bytes, sums: loader.scan().sums().clone() })
     }
 
     /// Saves the index of the whole file, unless its end is torn.
@@ -81,11 +78,11 @@ impl VerifiedFile {
 }
 
 fn run(
-    opening: &mut ShelfLoader,
-    seen: &mut AdoptionScanSummary,
+    loader: &mut ShelfLoader,
+    summary: &mut AdoptionScanSummary,
 ) -> Result<ScanResult, ShelfError> {
     loop {
-        if let Some(end) = opening.advance(u64::MAX, |found| seen.note(found))? {
+        if let Some(end) = loader.advance(u64::MAX, |found| summary.note(found))? {
             return Ok(end);
         }
     }
@@ -118,11 +115,11 @@ impl AdoptionScanSummary {
 fn seal(
     name: &str,
     scan: &mut Scan,
-    seen: AdoptionScanSummary,
+    summary: AdoptionScanSummary,
     end: ScanResult,
 ) -> Result<Adopted, ShelfError> {
     let file = scan.file();
-    let AdoptionScanSummary { base, twice, plain_transactions } = seen;
+    let AdoptionScanSummary { base, twice, plain_transactions } = summary;
     if let Some(TornTail { offset, len }) = end.torn {
         return Err(ShelfError::Torn { name: name.to_owned(), offset, len });
     }
@@ -132,8 +129,12 @@ fn seal(
     check_map(&file, scan, &base, twice)?;
     let (at, _) = scan.position();
     let Some(meta) = seal_after(scan) else {
-        let why = "no generation can follow the highest generation number".to_owned();
-        return Err(ShelfError::Corrupt { name: name.to_owned(), offset: at, seq: Seq(0), why });
+        return Err(corrupt(
+            name,
+            at,
+            Seq(0),
+            "no generation can follow the highest generation number",
+        ));
     };
     let before = match scan.whole_hash() {
         Some(hash) => hash,
@@ -160,54 +161,36 @@ fn check_map(
     base: &OidMap,
     twice: Option<Oid>,
 ) -> Result<(), ShelfError> {
-    let corrupt = |offset, why| {
-        let name = file.name().to_owned();
-        Err(ShelfError::Corrupt { name, offset, seq: Seq(0), why })
-    };
     let map = scan.map();
     let start = map.as_ref().map_or(0, |map| map.shape().start);
+    let refuse = |why: &str| Err(corrupt(file.name(), start, Seq(0), why));
     if let Some(oid) = twice {
-        return corrupt(start, format!("the base holds oid {oid} twice"));
+        return refuse(&format!("the base holds oid {oid} twice"));
     }
-    let Some(map) = map else {
-        return corrupt(start, "there is no offset map".to_owned());
-    };
+    let Some(map) = map else { return refuse("there is no offset map") };
     if let Some(oid) = map.first_wrong(|oid| base.get(oid))? {
-        return corrupt(start, format!("the offset map is wrong about oid {oid}"));
+        return refuse(&format!("the offset map is wrong about oid {oid}"));
     }
-    match base.last() {
-        Some(last) if last.0 >= map.len() => {
-            corrupt(start, format!("the offset map has no slot for oid {last}"))
-        }
-        _ => Ok(()),
+    match base.last().filter(|last| last.0 >= map.len()) {
+        Some(last) => refuse(&format!("the offset map has no slot for oid {last}")),
+        None => Ok(()),
     }
 }
 
 /// The seal that follows the last verified transaction. In a first seal, all numbers are zero, except the generation.
 /// None if the last generation has the greatest number.
 fn seal_after(scan: &Scan) -> Option<TxMeta> {
-    let (generation, tip) = match scan.sealed() {
-        Some((info, tip)) => (Generation(info.generation.0.checked_add(1)?), tip),
-        None => (Generation(1), Tip::default()),
-    };
-    let previous_chain = tip.chain;
-    Some(TxMeta {
-        kind: TransactionKind::Seal(SealInfo { generation, cut: tip.seq, previous_chain }),
-        epoch: tip.epoch,
-        seq: tip.seq,
-        time_us: scan.time_us(),
-        commit_id: CommitId::NONE,
+    Some(match scan.sealed() {
+        Some((info, tip)) => {
+            seal_meta(Generation(info.generation.0.checked_add(1)?), tip, scan.time_us())
+        }
+        None => seal_meta(Generation(1), Tip::default(), scan.time_us()),
     })
 }
 
-/// The seal of a file without history: generation 1, and everything else zero.
-pub(super) fn first_seal() -> TxMeta {
-    let info = SealInfo { generation: Generation(1), cut: Seq(0), previous_chain: Chain::ZERO };
-    TxMeta {
-        kind: TransactionKind::Seal(info),
-        epoch: Epoch(0),
-        seq: Seq(0),
-        time_us: 0,
-        commit_id: CommitId::NONE,
-    }
+/// The seal of `generation`, whose base was taken at `cut`.
+pub(crate) fn seal_meta(generation: Generation, cut: Tip, time_us: u64) -> TxMeta {
+    let kind =
+        TransactionKind::Seal(SealInfo { generation, cut: cut.seq, previous_chain: cut.chain });
+    TxMeta { kind, epoch: cut.epoch, seq: cut.seq, time_us, commit_id: CommitId::NONE }
 }

@@ -28,8 +28,7 @@ impl Shelf {
     pub fn open_with_bad_base(disk: &dyn Disk, name: &str) -> Result<Option<Shelf>, ShelfError> {
         match open(disk, name) {
             Err(ShelfError::Io(error)) if error.doubted().is_none() => Err(error.into()),
-            Err(_) => Ok(None),
-            Ok(shelf) => Ok(shelf),
+            opened => Ok(opened.unwrap_or(None)),
         }
     }
 }
@@ -40,8 +39,8 @@ fn open(disk: &dyn Disk, name: &str) -> Result<Option<Shelf>, ShelfError> {
     file.read_at(0, &mut head)?;
     let base_end = BASE_START.saturating_add(u64_at(&head, 8).unwrap_or_default());
     let Some(map) = OffsetMap::open(&file, base_end)? else { return Ok(None) };
-    let mut opening = ShelfLoader::skipping_base(disk, name, &map)?;
-    let OpenedShelf { shelf, torn: None } = opening.finish()? else { return Ok(None) };
+    let mut loader = ShelfLoader::skipping_base(disk, name, &map)?;
+    let OpenedShelf { shelf, torn: None } = loader.finish()? else { return Ok(None) };
     let of = DataFileIdentity { generation: shelf.generation(), base_hash: shelf.base_hash() };
     let end = shelf.base_end();
     let Some(bad) = file.believe_saved(of, end, &[0..BASE_START, base_end..end])? else {

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::offset_map::OffsetMap;
 use super::store::Shelf;
-use super::transaction::SealInfo;
+use super::{SealInfo, TransactionSpan};
 use crate::replay_log;
 use crate::storage::CHECK_BLOCK;
 use crate::types::{Chain, Oid, Seq, Tip};
@@ -122,12 +122,8 @@ impl Shelf {
         for span in runs.iter().filter_map(|run| self.span(run.start, run.end, blocks)) {
             if gaps.last().is_none_or(|gap| gap.after.offset < span.from) {
                 let chains = BTreeMap::from([(span.from, span.before)]);
-                gaps.push(DamagedTxRange {
-                    from: span.from,
-                    ends: Vec::new(),
-                    chains,
-                    after: span.after,
-                });
+                let TransactionSpan { from, after, .. } = span;
+                gaps.push(DamagedTxRange { from, ends: Vec::new(), chains, after });
             }
             let gap = gaps.last_mut()?;
             let first = span.after.seq.0 + 1 - span.ends.len() as u64;

@@ -167,12 +167,8 @@ impl ObjectIndex {
             while let Some((lower, offset)) = newer.next_if(|(newer_oid, _)| *newer_oid < oid) {
                 visit(lower, offset)?;
             }
-            visit(
-                oid,
-                newer
-                    .next_if(|(newer_oid, _)| *newer_oid == oid)
-                    .map_or(offset, |(_, offset)| offset),
-            )
+            let replacement = newer.next_if(|(newer_oid, _)| *newer_oid == oid);
+            visit(oid, replacement.map_or(offset, |(_, offset)| offset))
         })?;
         newer.try_for_each(|(oid, offset)| visit(oid, offset))
     }

@@ -208,12 +208,11 @@ pub(super) fn read(
     let recent: RecentChains = recent.collect::<Option<_>>()?;
     let (last, chain) = *recent.back().unwrap_or(&seal);
     let tip = Tip { epoch: last.epoch, seq: last.seq, offset: end, chain };
-    let sealed = Some((info, tip));
     let places = SavedRecordOffsets { tip, oids, file: index_file, start, directory };
     let index = ObjectIndex::restored(places, used, garbage);
     (tip.seq.0.checked_sub(info.cut.0) == Some(ends.len() as u64 - 1)).then(|| IndexFileContents {
         saved: SavedIndexExtent { tip, bytes },
-        reached: ScanResumePoint { end, sealed, time_us: last.time_us, foreign: None },
+        reached: ScanResumePoint::after(info, tip, last.time_us),
         seal,
         ends,
         recent,

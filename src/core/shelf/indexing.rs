@@ -34,23 +34,23 @@ pub struct IndexWriter {
     name: String,
     until: Tip,
     /// The loader, and the offset at which its scan has begun.
-    opening: Option<(ShelfLoader, u64)>,
+    loader: Option<(ShelfLoader, u64)>,
 }
 
 impl IndexWriter {
     /// Prepares to index the file `name` up to `until`, a transaction that is on the disk and will never be cut off.
     pub fn new(name: String, until: Tip) -> IndexWriter {
-        IndexWriter { name, until, opening: None }
+        IndexWriter { name, until, loader: None }
     }
 
     /// Bytes of the data file that were read so far.
     pub fn moved(&self) -> u64 {
-        self.opening.as_ref().map_or(0, |(opening, from)| opening.read_bytes() - from)
+        self.loader.as_ref().map_or(0, |(loader, from)| loader.read_bytes() - from)
     }
 
     /// The part of the prefix that is indexed, in thousandths.
     pub fn permille(&self) -> u32 {
-        self.opening.as_ref().map_or(0, |(opening, _)| opening.permille())
+        self.loader.as_ref().map_or(0, |(loader, _)| loader.permille())
     }
 
     /// Reads about `budget` bytes more. The first step also reads the previous index, and the last one writes the new
@@ -60,19 +60,19 @@ impl IndexWriter {
         disk: &dyn Disk,
         budget: u64,
     ) -> Result<Option<NewlySavedIndex>, ShelfError> {
-        let (opening, _) = match &mut self.opening {
+        let (loader, _) = match &mut self.loader {
             Some(begun) => begun,
             None => {
-                let opening = begin(disk, &self.name, self.until.offset)?;
-                let from = opening.read_bytes();
-                self.opening.insert((opening, from))
+                let loader = begin(disk, &self.name, self.until.offset)?;
+                let from = loader.read_bytes();
+                self.loader.insert((loader, from))
             }
         };
-        let Some(OpenedShelf { shelf, .. }) = opening.step(budget)? else { return Ok(None) };
+        let Some(OpenedShelf { shelf, .. }) = loader.step(budget)? else { return Ok(None) };
         if shelf.tip() != self.until {
-            return Err(opening.scan().corrupt("the transaction that was there has changed"));
+            return Err(loader.scan().corrupt("the transaction that was there has changed"));
         }
-        index_file::write(disk, &shelf, opening.scan().sums()).map(Some)
+        index_file::write(disk, &shelf, loader.scan().sums()).map(Some)
     }
 }
 

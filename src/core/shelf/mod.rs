@@ -52,8 +52,8 @@ mod verify;
 
 use std::path::Path;
 
-pub(crate) use adopt::VerifiedFile;
 pub use adopt::{Adopted, adopt};
+pub(crate) use adopt::{VerifiedFile, seal_meta};
 pub(crate) use damage_map::{DamageMap, DamagedTxRange};
 pub use end_tip::end_tip;
 pub(crate) use index_file::INDEX_UNFINISHED;

@@ -64,8 +64,7 @@ impl OffsetMapLayout {
         let slots = u64_at(head, 16)?;
         let shape = OffsetMapLayout { start, width, slots };
         let fits = (1..=8).contains(&width) && width.checked_mul(slots)?.checked_add(16)? == bytes;
-        shape.checked_end().filter(|_| fits)?;
-        Some(shape)
+        (fits && shape.checked_end().is_some()).then_some(shape)
     }
 
     fn checked_end(&self) -> Option<u64> {
@@ -156,8 +155,7 @@ impl SlotValueGenerator {
 
     /// Appends the bytes of slot number `slot` to `out`. `offset`: the place of the record; None for a hole.
     pub fn push(&mut self, slot: u64, offset: Option<u64>, out: &mut Vec<u8>) {
-        let value = self.value(slot, offset);
-        let bytes = value.to_be_bytes();
+        let bytes = self.value(slot, offset).to_be_bytes();
         out.extend_from_slice(&bytes[8 - self.shape.width as usize..]);
     }
 
@@ -373,13 +371,7 @@ impl OffsetMap {
     ///
     /// The links between the holes are not followed. Their order is known, and a damaged link could lead anywhere.
     pub fn holes(&self) -> Result<Vec<Oid>, DiskError> {
-        let mut holes = Vec::new();
-        self.for_each(|slot, value| {
-            if value >= self.shape.start {
-                holes.push(Oid(slot));
-            }
-            true
-        })?;
+        let mut holes: Vec<Oid> = self.unused()?.iter().map(Oid).collect();
         let last = holes.pop();
         holes.reverse();
         holes.extend(last);
@@ -391,10 +383,10 @@ impl OffsetMap {
         &self,
         offset_of: impl Fn(Oid) -> Option<u64>,
     ) -> Result<Option<Oid>, DiskError> {
-        let mut stitch = SlotValueGenerator::new(self.shape);
+        let mut slot_values = SlotValueGenerator::new(self.shape);
         let mut wrong = None;
         self.for_each(|slot, value| {
-            let expected = stitch.value(slot, offset_of(Oid(slot)));
+            let expected = slot_values.value(slot, offset_of(Oid(slot)));
             if expected != value {
                 wrong = Some(Oid(slot));
             }

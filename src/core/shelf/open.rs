@@ -3,7 +3,7 @@
 use roaring::RoaringTreemap;
 use sha1::{Digest, Sha1};
 
-use super::adopt::first_seal;
+use super::adopt::seal_meta;
 use super::index::ObjectIndex;
 use super::index_file::{IndexFileContents, SavedIndexExtent};
 use super::offset_map::{OffsetMap, OffsetMapLayout};
@@ -13,7 +13,7 @@ use super::store::{LoadedShelfParts, OpenedShelf, RecentChains, Shelf, remember}
 use super::{ShelfError, TxMeta, transaction};
 use crate::storage::table_file::DataFileIdentity;
 use crate::storage::{BlockSums, Disk, DiskError, DiskFile, disk_space};
-use crate::types::{Chain, Seq};
+use crate::types::{Chain, Generation, Seq, Tip};
 
 /// Bytes copied at a time when a torn end is saved.
 const COPY: u64 = 1 << 20;
@@ -29,7 +29,7 @@ impl Shelf {
         let empty_map = OffsetMapLayout::new(16, None).expect("an empty map fits");
         file.write_at(0, &[&PREFIX[..], &[0; 8], &empty_map.head()].concat())?;
         let before = hash_before(&file, empty_map.end())?;
-        let seal = transaction::build(&before, &first_seal(), &[]);
+        let seal = transaction::build(&before, &seal_meta(Generation(1), Tip::default(), 0), &[]);
         file.write_at(empty_map.end(), &seal.bytes)?;
         file.sync()?;
         disk.rename(&unfinished, name)?;
@@ -58,17 +58,17 @@ impl Shelf {
         name: &str,
         hashing: Box<dyn IncrementalSha1>,
     ) -> Result<(OpenedShelf, Option<ShelfError>), ShelfError> {
-        let mut opening = ShelfLoader::new(disk, name)?;
-        opening.scan = opening.scan.hashed_by(hashing);
+        let mut loader = ShelfLoader::new(disk, name)?;
+        loader.scan = loader.scan.hashed_by(hashing);
         let damage = loop {
-            match opening.step(u64::MAX) {
+            match loader.step(u64::MAX) {
                 Ok(Some(opened)) => return Ok((opened, None)),
                 Ok(None) => {}
                 Err(damage @ ShelfError::Corrupt { .. }) => break damage,
                 Err(error) => return Err(error),
             }
         };
-        match opening.proved()? {
+        match loader.proved()? {
             Some(opened) => Ok((opened, Some(damage))),
             None => Err(damage),
         }
@@ -178,13 +178,10 @@ impl ShelfLoader {
         name: &str,
         map: &OffsetMap,
     ) -> Result<ShelfLoader, ShelfError> {
-        let mut opening = ShelfLoader::new(disk, name)?;
-        opening.scan = opening.scan.skipping_base();
-        let base = &mut opening.index.base;
-        map.for_each_used(|oid| {
-            base.insert(oid);
-        })?;
-        Ok(opening)
+        let mut loader = ShelfLoader::new(disk, name)?;
+        loader.scan = loader.scan.skipping_base();
+        map.for_each_used(|oid| _ = loader.index.base.insert(oid))?;
+        Ok(loader)
     }
 
     /// Runs to the end.
@@ -221,9 +218,7 @@ impl ShelfLoader {
         let progress = scan.step(budget, &mut |found| {
             visit(&found);
             match found {
-                ScanItem::Base { oid, .. } => {
-                    index.base.insert(oid.0);
-                }
+                ScanItem::Base { oid, .. } => _ = index.base.insert(oid.0),
                 ScanItem::Plain { offset, records, .. } => index.add(offset, records),
                 ScanItem::Seal { meta, tip, .. } => {
                     *seal = Some((meta, tip.chain));
@@ -256,9 +251,10 @@ impl ShelfLoader {
     /// After `step` has found that the file is corrupt: opens the part before the damage, and reports the rest as torn.
     /// None if that part has no seal, or if unchained transactions follow it.
     pub fn proved(&mut self) -> Result<Option<OpenedShelf>, ShelfError> {
-        let Some((_, tip)) = self.scan.sealed().filter(|_| !self.scan.in_foreign()) else {
+        let Some((_, tip)) = self.scan.sealed() else { return Ok(None) };
+        if self.scan.in_foreign() {
             return Ok(None);
-        };
+        }
         let len = self.scan.position().1 - tip.offset;
         let torn = Some(TornTail { offset: tip.offset, len }).filter(|torn| torn.len > 0);
         Ok(Some(OpenedShelf { shelf: self.shelf()?, torn }))

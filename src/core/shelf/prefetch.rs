@@ -21,7 +21,7 @@ use super::offset_map::OffsetMap;
 use super::saved_places::SavedRecordOffsets;
 use super::step_reads::{MayWaitForDisk, StepReadCache};
 use super::store::corrupt;
-use super::transaction::u64_at;
+use super::transaction::{refs, u64_at};
 use crate::storage::{DiskError, DiskFile};
 use crate::types::{Oid, Seq};
 
@@ -65,10 +65,8 @@ impl UncachedReadRequest {
         if !self.range.is_empty() {
             turn();
             // An error is ignored here: the read that needs the bytes will get the same error.
-            let _ = self.file.read_unchecked(
-                self.range.start,
-                &mut vec![0; (self.range.end - self.range.start) as usize],
-            );
+            let mut bytes = vec![0; (self.range.end - self.range.start) as usize];
+            let _ = self.file.read_unchecked(self.range.start, &mut bytes);
         }
         let unknown = self.wanted.iter().filter(|(_, place)| place.is_none());
         let unknown: Vec<Oid> = unknown.map(|(oid, _)| *oid).collect();
@@ -134,11 +132,11 @@ fn in_turn<T, R>(
     will_read: &impl Fn(&T),
     read: impl Fn(&T) -> R,
 ) -> impl Iterator<Item = R> {
-    let mut told = 0;
+    let mut announced = 0;
     all.iter().enumerate().map(move |(nth, one)| {
-        let until = (nth + turn().max(1)).clamp(told, all.len());
-        all[told..until].iter().for_each(will_read);
-        told = until;
+        let until = (nth + turn().max(1)).clamp(announced, all.len());
+        all[announced..until].iter().for_each(will_read);
+        announced = until;
         read(one)
     })
 }
@@ -165,7 +163,7 @@ impl RecordLocation<'_> {
         let RecordLocation { oid, offset, limit, .. } = *self;
         let wrong = |why: &str| Err(corrupt(self.name, offset, self.indexed, why));
         let mut bytes = read(LOAD_READ.min(limit - offset))?;
-        let (Some(len), Some(outer)) = (u64_at(&bytes, 0), u64_at(&bytes, 8)) else {
+        let Some((len, outer)) = u64_at(&bytes, 0).zip(u64_at(&bytes, 8)) else {
             return wrong("no record where one should be");
         };
         if outer != oid.0 || len < 8 || len > limit - offset - 8 {
@@ -176,23 +174,15 @@ impl RecordLocation<'_> {
         }
         // A disk can return the data of another place without an error.
         let record = bytes.slice(16..8 + len as usize);
-        let whole = u64_at(&bytes, 0) == Some(len)
+        let is_consistent = u64_at(&bytes, 0) == Some(len)
             && u64_at(&record, 0) == Some(oid.0)
-            && fits_record(&record);
-        if whole {
+            && refs(&record).is_ok();
+        if is_consistent {
             Ok(record)
         } else {
             wrong(&format!("the record of oid {oid} contradicts itself"))
         }
     }
-}
-
-/// Whether the lengths inside a pack-record agree with its own.
-fn fits_record(record: &[u8]) -> bool {
-    let Some(data_len) = record.get(8..12) else { return false };
-    let data_len = u32::from_be_bytes(data_len.try_into().expect("four bytes")) as usize;
-    let references = record.len().checked_sub(12 + data_len);
-    references.is_some_and(|bytes| bytes % 8 == 0)
 }
 
 #[cfg(test)]

@@ -81,7 +81,8 @@ impl RecordCache {
     }
 
     pub fn clear(&mut self) {
-        (self.places, self.buffers) = Default::default();
+        self.places = OidMap::new();
+        self.buffers = VecDeque::new();
     }
 
     fn begin_of(&self, nth_buffer: usize) -> u64 {

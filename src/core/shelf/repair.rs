@@ -18,9 +18,11 @@ use super::scan::{Scan, ScanItem, ScanResumePoint};
 use super::store::Shelf;
 use super::transaction::{announced_len, check_chain, verify};
 use super::{ScanResult, ShelfError, TornTail, blocks_of};
-use crate::storage::block_repair::{BLOCK_LINE, BlockPatch, apply_patch, read_unchecked};
+use crate::storage::block_repair::{
+    BLOCK_LINE, BlockPatch, RepairOutcome, apply_patch, read_unchecked,
+};
 use crate::storage::task::{DiskTask, DiskTaskResult, perform};
-use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile};
+use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile, whole};
 use crate::types::{Chain, Tip};
 
 /// In a longer transaction no flipped bit is searched for, because each bit costs a hash of all bytes after it.
@@ -86,15 +88,11 @@ fn repair_with(
             None => Scan::up_to(file.clone(), len),
         };
         let scanned = scan.finish(&mut |_: ScanItem<'_>| {});
-        let proved = scan.sealed().map(|(info, tip)| ScanResumePoint {
-            end: tip.offset,
-            sealed: Some((info, tip)),
-            time_us: scan.time_us(),
-            foreign: None,
-        });
+        let proved =
+            scan.sealed().map(|(seal, tip)| ScanResumePoint::after(seal, tip, scan.time_us()));
         // Transactions of stock Durus are not damage, and the copy does not have them.
-        let copy = copy.filter(|_| !scan.in_foreign());
-        let right = match (&scanned, &proved) {
+        let copy = if scan.in_foreign() { None } else { copy };
+        let patches = match (&scanned, &proved) {
             (Ok(ScanResult { torn: None, .. }), _) => return Ok(repaired),
             (Ok(_) | Err(ShelfError::Corrupt { .. }), Some(reached)) => {
                 transaction(&file, reached, copy)?
@@ -102,12 +100,12 @@ fn repair_with(
             (Ok(_) | Err(ShelfError::Corrupt { .. }), None) => base(&file, copy)?,
             _ => None,
         };
-        match (right, scanned) {
-            (Some(right), _) => {
-                for (offset, bytes) in &right {
+        match (patches, scanned) {
+            (Some(patches), _) => {
+                for (offset, bytes) in &patches {
                     repaired.written.push(*offset..offset + bytes.len() as u64);
                 }
-                write(disk, &file, name, &right, &mut repaired.kept)?;
+                write(disk, &file, name, &patches, &mut repaired.kept)?;
             }
             (None, Ok(ScanResult { torn: Some(torn), .. })) if may_cut => {
                 let keep_as = free_name(disk, &format!("{name}.torn-{}", torn.offset))?;
@@ -131,7 +129,8 @@ fn transaction(
     reached: &ScanResumePoint,
     copy: Option<&Arc<dyn DiskFile>>,
 ) -> Result<Option<VerifiedPatches>, ShelfError> {
-    let (at, Some(before)) = (reached.end, reached.chain()) else { return Ok(None) };
+    let Some(before) = reached.chain() else { return Ok(None) };
+    let at = reached.end;
     let proved = |bytes: &[u8]| verify(&before, bytes).is_ok();
     if let Some(copy) = copy
         && let Some(bytes) = transaction_at(copy, at, 0)?.filter(|bytes| proved(bytes))
@@ -159,7 +158,7 @@ fn transaction(
 fn transaction_at(
     file: &Arc<dyn DiskFile>,
     at: u64,
-    turned: u64,
+    flipped: u64,
 ) -> Result<Option<Vec<u8>>, DiskError> {
     let rest = file.len()?.saturating_sub(at);
     if rest < 8 {
@@ -167,7 +166,7 @@ fn transaction_at(
     }
     let mut head = [0; 8];
     file.read_at(at, &mut head)?;
-    let head = (u64::from_be_bytes(head) ^ turned).to_be_bytes();
+    let head = (u64::from_be_bytes(head) ^ flipped).to_be_bytes();
     let Some(len) = announced_len(&head).filter(|len| (8..=rest).contains(len)) else {
         return Ok(None);
     };
@@ -195,8 +194,8 @@ pub fn find_flipped_bit(before: &Chain, tx: &[u8]) -> Option<(usize, u8)> {
     }
     for at in 8..end {
         for bit in (0..8).map(|bit| 1 << bit) {
-            let turned = sha.clone().chain_update([hashed[at] ^ bit]);
-            if turned.chain_update(&hashed[at + 1..]).finalize()[..] == *found {
+            let flipped = sha.clone().chain_update([hashed[at] ^ bit]);
+            if flipped.chain_update(&hashed[at + 1..]).finalize()[..] == *found {
                 return Some((at, bit));
             }
         }
@@ -334,9 +333,7 @@ fn make_durable(disk: &dyn Disk, file: &dyn DiskFile, name: &str) -> Result<(), 
     let mut names = disk.list()?;
     names.retain(|kept| kept.starts_with(&kept_name(name)));
     for kept in names {
-        let kept = disk.open(&kept)?;
-        let mut head = vec![0; kept.len()?.min(HEAD_BYTES_MAX) as usize];
-        kept.read_at(0, &mut head)?;
+        let head = whole::read_prefix(&*disk.open(&kept)?, HEAD_BYTES_MAX)?;
         let text = String::from_utf8_lossy(&head);
         let header = text.split("\n\n").next().unwrap_or_default();
         for line in header.lines().filter_map(|line| line.strip_prefix(BLOCK_LINE)) {
@@ -362,32 +359,25 @@ fn write(
     disk: &dyn Disk,
     file: &Arc<dyn DiskFile>,
     name: &str,
-    right: &VerifiedPatches,
+    patches: &VerifiedPatches,
     kept: &mut Vec<String>,
 ) -> Result<(), ShelfError> {
     let mut blocks: VerifiedPatches = Vec::new();
-    for (offset, bytes) in right {
+    for (offset, bytes) in patches {
         let end = offset + bytes.len() as u64;
         for block in blocks_of(*offset, end) {
             let len = file.len()?.max(end).min(block + CHECK_BLOCK) - block;
-            let mut there = read_unchecked(&**file, block, len as usize)?;
-            apply_patch(*offset, bytes, block, &mut there);
-            blocks.push((block, there.into()));
+            let mut patched = read_unchecked(&**file, block, len as usize)?;
+            apply_patch(*offset, bytes, block, &mut patched);
+            blocks.push((block, patched.into()));
         }
     }
     for blocks in blocks.chunks(WRITE_BLOCKS) {
         let keep_as = free_name(disk, &format!("{}{}", kept_name(name), blocks[0].0))?;
-        let patch = BlockPatch::new(
-            file.clone(),
-            blocks.to_vec(),
-            keep_as.clone(),
-            &format!("file {name}\n"),
-        );
+        let about = format!("file {name}\n");
+        let patch = BlockPatch::new(file.clone(), blocks.to_vec(), keep_as.clone(), &about);
         match perform(disk, vec![(0, DiskTask::Mend(patch))]).pop() {
-            Some((
-                _,
-                Ok(DiskTaskResult::Mended(crate::storage::block_repair::RepairOutcome::Done)),
-            )) => {}
+            Some((_, Ok(DiskTaskResult::Mended(RepairOutcome::Done)))) => {}
             Some((_, Err(error))) => return Err(error.into()),
             _ => {
                 let why = std::io::Error::other("the written bytes cannot be read back");

@@ -86,9 +86,14 @@ pub struct ScanResumePoint {
 }
 
 impl ScanResumePoint {
+    /// The state after the chained transaction that ends at `tip`.
+    pub(crate) fn after(seal: SealInfo, tip: Tip, time_us: u64) -> ScanResumePoint {
+        ScanResumePoint { end: tip.offset, sealed: Some((seal, tip)), time_us, foreign: None }
+    }
+
     /// The chain at `end`; None if the transactions before it are of stock Durus.
     pub fn chain(&self) -> Option<Chain> {
-        self.sealed.filter(|_| self.foreign.is_none()).map(|(_, tip)| tip.chain)
+        if self.foreign.is_none() { self.sealed.map(|(_, tip)| tip.chain) } else { None }
     }
 }
 
@@ -232,12 +237,12 @@ impl Scan {
         if !matches!(self.phase, ScanPhase::Tail) {
             return None;
         }
-        let zeros = self.foreign.filter(|_| !self.foreign_records);
+        let zeros = if self.foreign_records { None } else { self.foreign };
         Some(ScanResumePoint {
             end: zeros.or(self.last_empty).unwrap_or(self.at),
             sealed: self.sealed,
             time_us: self.time_us,
-            foreign: self.foreign.filter(|_| self.foreign_records),
+            foreign: if self.foreign_records { self.foreign } else { None },
         })
     }
 
@@ -420,11 +425,9 @@ impl Scan {
     /// Whether `stop_after` is reached. Unchained transactions after that seq belong to it if a later seal has the same
     /// seq.
     fn stops_here(&mut self) -> Result<bool, ShelfError> {
-        let reached = match (self.stop_after, self.sealed) {
-            (Some(seq), Some((_, tip))) => tip.seq >= seq && self.foreign.is_none(),
-            _ => false,
-        };
-        if !reached {
+        let is_reached =
+            self.stop_after.zip(self.sealed).is_some_and(|(seq, (_, tip))| tip.seq >= seq);
+        if !is_reached || self.foreign.is_some() {
             return Ok(false);
         }
         let Some(len) = self.next_len()? else { return Ok(true) };
@@ -449,7 +452,7 @@ impl Scan {
         }
         let len = u64_at(self.reader.bytes(self.at, 8)?, 0).unwrap_or_default();
         let whole = len.saturating_add(8);
-        Ok(usize::try_from(whole).ok().filter(|_| whole <= rest))
+        Ok(if whole <= rest { usize::try_from(whole).ok() } else { None })
     }
 
     /// Reads one transaction, or finds the end of the file.
@@ -494,10 +497,10 @@ impl Scan {
         visit: &mut dyn FnMut(ScanItem<'_>),
     ) -> Result<(), ShelfError> {
         self.vouch();
-        match self.skips_base && self.sealed.is_none() {
-            true => self.sums = BlockSums::new(tip.offset),
-            false if self.believes => {}
-            false => self.check_seal(&tip)?,
+        if self.skips_base && self.sealed.is_none() {
+            self.sums = BlockSums::new(tip.offset);
+        } else if !self.believes {
+            self.check_seal(&tip)?;
         }
         if meta.seq != info.cut {
             return Err(self.corrupt("a seal whose seq is not its cut"));
@@ -548,7 +551,8 @@ impl Scan {
         visit: &mut dyn FnMut(ScanItem<'_>),
     ) -> Result<Option<ScanResult>, ShelfError> {
         let offset = self.at;
-        let Some((info, last)) = self.sealed.filter(|_| self.foreign.is_none()) else {
+        let sealed = if self.foreign.is_none() { self.sealed } else { None };
+        let Some((info, last)) = sealed else {
             return Err(self.corrupt("a chained transaction without a seal before it"));
         };
         let bytes = self.reader.bytes(offset, (tip.offset - offset) as usize)?;
@@ -599,10 +603,7 @@ impl Scan {
 
     /// An error for damage at the present position.
     pub fn corrupt(&self, why: &str) -> ShelfError {
-        let seq = match self.sealed {
-            Some((_, tip)) => Seq(tip.seq.0.saturating_add(1)),
-            None => Seq(0),
-        };
+        let seq = Seq(self.sealed.map_or(0, |(_, tip)| tip.seq.0.saturating_add(1)));
         ShelfError::Corrupt { name: self.name(), offset: self.at, seq, why: why.to_owned() }
     }
 }

@@ -105,13 +105,10 @@ impl StepReadCache {
                 Err(DiskError::NotCached { .. }) if forward => read(len),
                 read => read,
             };
-            match bytes {
-                Ok(bytes) => (kept.offset, kept.bytes) = (start, bytes),
-                Err(error) => {
-                    kept.offset = 0;
-                    kept.bytes = Bytes::new();
-                    return Some(Err(error));
-                }
+            kept.offset = if bytes.is_ok() { start } else { 0 };
+            kept.bytes = bytes.as_ref().cloned().unwrap_or_default();
+            if let Err(error) = bytes {
+                return Some(Err(error));
             }
         }
         Some(Ok(kept.bytes.slice((offset - kept.offset) as usize..)))

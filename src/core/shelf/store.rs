@@ -20,7 +20,6 @@ use super::before::EarlierVersions;
 use super::index::ObjectIndex;
 use super::index_file::SavedIndexExtent;
 use super::offset_map::OffsetMap;
-use super::oid_map::OidMap;
 use super::record_cache::RecordCache;
 use super::scan::TornTail;
 use super::step_reads::StepReadCache;
@@ -401,11 +400,8 @@ impl Shelf {
         self.ends.push(self.tip.offset);
         self.pending.push_back(UnwrittenBytes { offset, bytes });
         remember(&mut self.recent, tx.meta, tx.chain);
-        self.unindexed.push_back(UnindexedTx {
-            offset,
-            meta: tx.meta,
-            records: tx.records.clone(),
-        });
+        let records = tx.records.clone();
+        self.unindexed.push_back(UnindexedTx { offset, meta: tx.meta, records });
     }
 
     /// Records that the file contains all bytes before `offset`, and drops them from memory. The caller must ignore
@@ -464,13 +460,10 @@ impl Shelf {
     /// Keeps what `load_before` needs to read every state from `oldest` on, or from the present state on if earlier
     /// ones were not kept. With None, only the newest state is kept.
     pub fn keep_before(&mut self, oldest: Option<Seq>) {
-        match oldest {
-            Some(oldest) => {
-                self.before
-                    .get_or_insert_with(|| EarlierVersions::new(self.indexed))
-                    .forget(oldest);
-            }
-            None => self.before = None,
+        if let Some(oldest) = oldest {
+            self.before.get_or_insert_with(|| EarlierVersions::new(self.indexed)).forget(oldest);
+        } else {
+            self.before = None;
         }
     }
 
@@ -478,15 +471,11 @@ impl Shelf {
     pub fn index_to(&mut self, seq: Seq) -> Vec<VisibleTx> {
         assert!(seq <= self.tip.seq, "index to seq {seq} with the tip at {}", self.tip);
         let mut applied = Vec::new();
-        while self.unindexed.front().is_some_and(|tx| tx.meta.seq <= seq) {
-            let Some(tx) = self.unindexed.pop_front() else { break };
+        while let Some(tx) = self.unindexed.pop_front_if(|tx| tx.meta.seq <= seq) {
             for record in &tx.records {
                 if let Some(before) = &mut self.before {
-                    before.note(
-                        record.oid,
-                        tx.meta.seq,
-                        replay_log::read(|| self.index.get(record.oid)),
-                    );
+                    let offset = replay_log::read(|| self.index.get(record.oid));
+                    before.note(record.oid, tx.meta.seq, offset);
                 }
                 if !mutant!(ReplacedRecordKept) {
                     self.records.get_mut().remove(record.oid);
@@ -508,9 +497,10 @@ impl Shelf {
         };
         let time_us = self.meta_at(seq)?.map_or(0, |meta| meta.time_us);
         // All reads come first, so that nothing has changed after an error.
-        let shown = self.indexed > seq;
-        let anew = shown && !replay_log::read(|| self.index.knows_before(tip.offset));
-        let index = if anew { Some(self.index_before(tip.offset)?) } else { None };
+        let cuts_visible = self.indexed > seq;
+        let must_rebuild =
+            cuts_visible && !replay_log::read(|| self.index.knows_before(tip.offset));
+        let index = if must_rebuild { Some(self.index_before(tip.offset)?) } else { None };
         self.lineage = Arc::default();
         self.ends.truncate((seq.0 - self.seal.cut.0) as usize + 1);
         self.tip = tip;
@@ -524,10 +514,12 @@ impl Shelf {
         while self.recent.back().is_some_and(|(meta, _)| meta.seq > seq) {
             self.recent.pop_back();
         }
-        if shown {
-            match index {
-                Some(index) => (self.index, self.has_lost_page) = (index, Cell::new(false)),
-                None => replay_log::read(|| self.index.take_back(tip.offset)),
+        if cuts_visible {
+            if let Some(index) = index {
+                self.index = index;
+                self.has_lost_page.set(false);
+            } else {
+                replay_log::read(|| self.index.take_back(tip.offset));
             }
             self.indexed = seq;
             self.before = None;
@@ -548,11 +540,8 @@ impl Shelf {
             let mut bytes = self.bytes(at, have)?;
             let whole = u64_at(&bytes, 0).unwrap_or_default().saturating_add(8);
             if whole > end - at {
-                return Err(self.corrupt(
-                    at,
-                    self.tip.seq,
-                    "the length of a transaction has changed",
-                ));
+                let why = "the length of a transaction has changed";
+                return Err(self.corrupt(at, self.tip.seq, why));
             }
             if whole > have {
                 bytes = self.bytes(at, whole)?;
@@ -572,20 +561,20 @@ impl Shelf {
         Ok(index)
     }
 
+    fn unindexed_oids(&self) -> impl Iterator<Item = Oid> {
+        self.unindexed.iter().flat_map(|tx| &tx.records).map(|record| record.oid)
+    }
+
     /// The oids of all objects, visible or not.
     pub fn oids(&self) -> RoaringTreemap {
         let mut oids = replay_log::read(|| self.index.oids());
-        oids.extend(self.unindexed.iter().flat_map(|tx| &tx.records).map(|record| record.oid.0));
+        oids.extend(self.unindexed_oids().map(|oid| oid.0));
         oids
     }
 
     /// The first oid above all that the file uses or has a slot for.
     pub fn next_free(&self) -> Oid {
-        let not_indexed = self.unindexed.iter().flat_map(|tx| &tx.records);
-        let used = not_indexed
-            .map(|record| record.oid)
-            .chain(replay_log::read(|| self.index.last()))
-            .max();
+        let used = self.unindexed_oids().chain(replay_log::read(|| self.index.last())).max();
         let above = used.map_or(0, |oid| oid.0.saturating_add(1));
         Oid(above.max(self.map.len()))
     }
@@ -605,12 +594,9 @@ impl Shelf {
     /// transactions use are left out.
     pub fn holes(&self) -> Result<Vec<Oid>, ShelfError> {
         let mut holes = self.doubts.noted(self.map.holes())?;
-        let mut used = OidMap::new();
-        for record in self.unindexed.iter().flat_map(|tx| &tx.records) {
-            used.insert(record.oid, 1);
-        }
+        let used: RoaringTreemap = self.unindexed_oids().map(|oid| oid.0).collect();
         holes.retain(|oid| {
-            !replay_log::read(|| self.index.is_after_base(*oid)) && !used.contains(*oid)
+            !replay_log::read(|| self.index.is_after_base(*oid)) && !used.contains(oid.0)
         });
         Ok(holes)
     }

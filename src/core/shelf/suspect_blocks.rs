@@ -9,7 +9,7 @@
 //! itself, the span also includes the next transaction, and so on.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use serde::{Deserialize, Serialize};
 
@@ -31,21 +31,13 @@ impl SuspectBlocks {
     /// Records the damaged blocks as suspect if `result` is an error, and returns `result`.
     pub fn noted<T, E: DamageReportingError>(&self, result: Result<T, E>) -> Result<T, E> {
         if let Err(error) = &result {
-            self.add(error.blocks());
+            self.lock().extend(error.blocks());
         }
         result
     }
 
-    fn add(&self, blocks: Vec<u64>) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).extend(blocks);
-    }
-
-    fn are_some(&self) -> bool {
-        !self.0.lock().unwrap_or_else(PoisonError::into_inner).is_empty()
-    }
-
-    fn take(&self) -> BTreeSet<u64> {
-        std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    fn lock(&self) -> MutexGuard<'_, BTreeSet<u64>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -129,17 +121,17 @@ pub struct TransactionSpan {
 impl Shelf {
     /// Whether `take_doubts` would return any suspect blocks.
     pub fn has_doubts(&self) -> bool {
-        self.doubts().are_some()
+        !self.doubts().lock().is_empty()
     }
 
     /// Adds suspect blocks that were not found by a read.
     pub(super) fn doubt(&self, blocks: Vec<u64>) {
-        self.doubts().add(blocks);
+        self.doubts().lock().extend(blocks);
     }
 
     /// Takes the offsets of the blocks that were found damaged since the last call.
     pub fn take_doubts(&self) -> BTreeSet<u64> {
-        self.doubts().take()
+        std::mem::take(&mut self.doubts().lock())
     }
 
     /// Where the seal begins. Its chain covers everything before this offset.

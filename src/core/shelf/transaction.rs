@@ -91,11 +91,8 @@ impl TxMeta {
 
     /// For the seal of a restore, the transaction whose state was restored; 0 if that belongs to another history.
     pub fn restored_seq(&self) -> Option<Seq> {
-        self.commit_id
-            .0
-            .last_chunk()
-            .filter(|_| self.is_restore())
-            .map(|seq| Seq(u64::from_be_bytes(*seq)))
+        let seq = Seq(u64_at(&self.commit_id.0, RESTORED.len())?);
+        self.is_restore().then_some(seq)
     }
 }
 
@@ -143,12 +140,8 @@ pub struct ParsedTx {
 impl ParsedTx {
     /// The tip of a file after this transaction was appended at `offset`.
     pub fn tip(&self, offset: u64) -> Tip {
-        Tip {
-            epoch: self.meta.epoch,
-            seq: self.meta.seq,
-            offset: offset + self.len,
-            chain: self.chain,
-        }
+        let TxMeta { epoch, seq, .. } = self.meta;
+        Tip { epoch, seq, offset: offset + self.len, chain: self.chain }
     }
 }
 
@@ -197,9 +190,9 @@ pub fn build(prev: &Chain, meta: &TxMeta, records: &[(Oid, Bytes)]) -> BuiltTx {
         matches!(meta.kind, TransactionKind::Commit) || records.is_empty(),
         "only a commit holds objects: {meta:?}"
     );
-    let mut building = TxBuilder::with_tail(prev, records, tail);
-    building.go_on(records, usize::MAX);
-    building.finish(meta)
+    let mut builder = TxBuilder::with_tail(prev, records, tail);
+    builder.go_on(records, usize::MAX);
+    builder.finish(meta)
 }
 
 /// A transaction that is built in steps. Its meta data, which are known only when it is appended, come last.
@@ -299,10 +292,7 @@ fn push_chain_record(bytes: &mut Vec<u8>, meta: &TxMeta, record_len: usize) {
 
 fn chain_of(prev: &Chain, data: &[u8]) -> Chain {
     work::hashed(data.len());
-    let mut hash = Sha1::new();
-    hash.update(prev.0);
-    hash.update(data);
-    Chain(hash.finalize().into())
+    Chain(Sha1::new_with_prefix(prev.0).chain_update(data).finalize().into())
 }
 
 /// The chain of a transaction that arrives in pieces.
@@ -317,8 +307,7 @@ pub struct ChainSoFar {
 impl ChainSoFar {
     /// Starts the hash for a transaction of `len` bytes that follows `prev`.
     pub fn new(prev: &Chain, len: u64) -> ChainSoFar {
-        let mut hash = Sha1::new();
-        hash.update(prev.0);
+        let hash = Sha1::new_with_prefix(prev.0);
         ChainSoFar { hash, unhashed: 8..(len as usize).saturating_sub(Chain::LEN) }
     }
 
@@ -380,16 +369,9 @@ pub fn split_transactions(bytes: &[u8]) -> impl Iterator<Item = Result<&[u8], Tx
         if rest.is_empty() {
             return None;
         }
-        let len = match whole_len(rest) {
-            Ok(len) => len,
-            Err(error) => {
-                rest = &[];
-                return Some(Err(error));
-            }
-        };
-        let (tx, after) = rest.split_at(len);
-        rest = after;
-        Some(Ok(tx))
+        let tx = whole_len(rest).map(|len| &rest[..len]);
+        rest = tx.map_or(&[], |tx| &rest[tx.len()..]);
+        Some(tx)
     })
 }
 
@@ -492,8 +474,7 @@ pub fn announced_len(bytes: &[u8]) -> Option<u64> {
 /// The length of the transaction at the beginning of `bytes`, which must contain all of it.
 fn whole_len(bytes: &[u8]) -> Result<usize, TxError> {
     let have = bytes.len() as u64;
-    let len = u64_at(bytes, 0).ok_or(TxError::Short { wanted: 8, have })?;
-    let wanted = len.saturating_add(8);
+    let wanted = announced_len(bytes).unwrap_or(8);
     if wanted > have {
         return Err(TxError::Short { wanted, have });
     }

@@ -32,12 +32,12 @@ struct TxUndoEntry {
 }
 
 impl IndexUndoLog {
-    /// Remembers nothing before `offset`.
+    /// An empty log, which cannot undo the transactions before `offset`.
     pub fn beginning_at(offset: u64) -> IndexUndoLog {
         IndexUndoLog { from: offset, ..IndexUndoLog::default() }
     }
 
-    /// Remembers nothing.
+    /// A log that cannot undo any transaction.
     #[cfg(test)]
     pub fn forgotten() -> IndexUndoLog {
         IndexUndoLog { from: u64::MAX, ..IndexUndoLog::default() }

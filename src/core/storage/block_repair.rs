@@ -76,8 +76,8 @@ pub enum RepairOutcome {
 }
 
 /// Saves the old blocks and writes the verified ones. The repair is durable when this returns `Done`.
-pub(super) fn perform(disk: &dyn Disk, mend: &BlockPatch) -> Result<RepairOutcome, DiskError> {
-    let BlockPatch { file, blocks, keep_as, header } = mend;
+pub(super) fn perform(disk: &dyn Disk, patch: &BlockPatch) -> Result<RepairOutcome, DiskError> {
+    let BlockPatch { file, blocks, keep_as, header } = patch;
     let len = file.len()?;
     let has_grown = |(offset, bytes): &(u64, Bytes)| {
         let end = offset + bytes.len() as u64;
@@ -92,8 +92,8 @@ pub(super) fn perform(disk: &dyn Disk, mend: &BlockPatch) -> Result<RepairOutcom
     }
     file.sync()?;
     for (offset, bytes) in blocks {
-        let mut back = vec![0; bytes.len()];
-        if file.read_at(*offset, &mut back).is_err() || back != bytes[..] {
+        let mut read_back = vec![0; bytes.len()];
+        if file.read_at(*offset, &mut read_back).is_err() || read_back != bytes[..] {
             return Ok(RepairOutcome::NotKept { offset: *offset });
         }
     }

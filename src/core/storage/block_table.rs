@@ -91,7 +91,7 @@ pub(super) fn in_blocks(offset: u64, bytes: &[u8]) -> impl Iterator<Item = (u64,
         let room = (CHECK_BLOCK - at % CHECK_BLOCK).min(rest.len() as u64) as usize;
         let (part, others) = rest.split_at(room);
         let begins = at;
-        at = at + room as u64;
+        at += room as u64;
         rest = others;
         (!part.is_empty()).then_some((begins, part))
     })
@@ -106,6 +106,10 @@ pub(super) struct PartialBlockChecksum {
 }
 
 impl PartialBlockChecksum {
+    pub fn spoilt(range: Range<u64>) -> PartialBlockChecksum {
+        PartialBlockChecksum { from: range.start, to: range.end, sum: None }
+    }
+
     /// The offset of the block that contains this piece.
     pub fn block_start(&self) -> u64 {
         self.from / CHECK_BLOCK * CHECK_BLOCK
@@ -146,10 +150,8 @@ impl BlockChecksumTable {
                 Some(sum) => out.push(PartialBlockChecksum { from, to, sum: Some(sum) }),
                 None if self.pieces.is_empty() => {}
                 None => {
-                    let pieces = self.pieces.range(from..to.min(range.end));
-                    out.extend(
-                        pieces.map(|(_, piece)| *piece).filter(|piece| piece.to > range.start),
-                    );
+                    let pieces = self.pieces.range(from..to.min(range.end)).map(|(_, piece)| piece);
+                    out.extend(pieces.filter(|piece| piece.to > range.start));
                 }
             }
         }
@@ -257,11 +259,8 @@ impl BlockChecksumTable {
         {
             self.pieces.remove(&before.from);
             let len = (piece.to - piece.from) as usize;
-            piece = PartialBlockChecksum {
-                from: before.from,
-                sum: Some(crc32c::crc32c_combine(first, sum, len)),
-                ..piece
-            };
+            piece.from = before.from;
+            piece.sum = Some(crc32c::crc32c_combine(first, sum, len));
         }
         if let Some(after) = self.pieces.get(&piece.to).copied()
             && !piece.to.is_multiple_of(CHECK_BLOCK)
@@ -269,11 +268,8 @@ impl BlockChecksumTable {
         {
             self.pieces.remove(&after.from);
             let len = (after.to - after.from) as usize;
-            piece = PartialBlockChecksum {
-                to: after.to,
-                sum: Some(crc32c::crc32c_combine(sum, last, len)),
-                ..piece
-            };
+            piece.to = after.to;
+            piece.sum = Some(crc32c::crc32c_combine(sum, last, len));
         }
         match piece.sum {
             Some(sum) if piece.to - piece.from == CHECK_BLOCK => {
@@ -295,17 +291,9 @@ pub(super) fn outside(
     piece: &PartialBlockChecksum,
     range: Range<u64>,
 ) -> impl Iterator<Item = PartialBlockChecksum> + use<> {
-    let before = (piece.from < range.start).then_some(PartialBlockChecksum {
-        to: piece.to.min(range.start),
-        sum: None,
-        ..*piece
-    });
-    let after = (piece.to > range.end).then_some(PartialBlockChecksum {
-        from: piece.from.max(range.end),
-        sum: None,
-        ..*piece
-    });
-    before.into_iter().chain(after)
+    let before = piece.from..piece.to.min(range.start);
+    let after = piece.from.max(range.end)..piece.to;
+    [before, after].into_iter().filter(|part| !part.is_empty()).map(PartialBlockChecksum::spoilt)
 }
 
 #[cfg(test)]

@@ -170,7 +170,9 @@ impl Disk for CheckedDisk {
         self.disk.rename(from, to)?;
         let table = tables.remove(from);
         tables.remove(to);
-        if let Some(table) = table.filter(|_| is_data(to)) {
+        if let Some(table) = table
+            && is_data(to)
+        {
             table.is_renamed();
             tables.insert(to.to_owned(), table);
         }

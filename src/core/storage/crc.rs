@@ -23,6 +23,18 @@ pub fn append(sum: u32, bytes: &[u8]) -> u32 {
     digest.finalize() as u32
 }
 
+/// Appends the big-endian CRC32C of `bytes` to them, as the small files store it.
+pub fn with_checksum(mut bytes: Vec<u8>) -> Vec<u8> {
+    bytes.extend(crc32c::crc32c(&bytes).to_be_bytes());
+    bytes
+}
+
+/// The reverse of `with_checksum`; None if the checksum is wrong.
+pub fn strip_checksum(bytes: &[u8]) -> Option<&[u8]> {
+    let (payload, sum) = bytes.split_last_chunk()?;
+    (u32::from_be_bytes(*sum) == crc32c::crc32c(payload)).then_some(payload)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -6,7 +6,7 @@
 //! bytes), both big-endian; 0 means that nothing is needed. The file is only a hint: if it is lost or damaged, the node
 //! starts, and may stop again.
 
-use super::{Disk, DiskError, whole};
+use super::{Disk, DiskError, crc, whole};
 
 const NAME: &str = "room";
 const LEN: usize = 12;
@@ -18,11 +18,12 @@ pub fn begin(disk: &dyn Disk) -> Result<(), DiskError> {
     if !disk.exists(NAME)? {
         return whole::write_unnamed(disk, NAME, &encode(0));
     }
-    if needed(disk) == 0 {
-        return Ok(());
-    }
+    if needed(disk) == 0 { Ok(()) } else { overwrite_needed_bytes(disk, 0) }
+}
+
+fn overwrite_needed_bytes(disk: &dyn Disk, needed: u64) -> Result<(), DiskError> {
     let file = disk.open(NAME)?;
-    file.write_at(0, &encode(0))?;
+    file.write_at(0, &encode(needed))?;
     file.sync()
 }
 
@@ -36,33 +37,25 @@ pub fn needed(disk: &dyn Disk) -> u64 {
 /// If `error` is an I/O error for a full disk, records how much space is needed for `bytes` more bytes, and returns an
 /// error that says so. Returns any other error unchanged.
 pub fn missed(disk: &dyn Disk, error: DiskError, bytes: u64) -> DiskError {
-    let DiskError::Io { verb, name, source } = error else { return error };
-    let error = DiskError::Io { verb, name, source };
-    if !error.is_no_space() {
+    if !(matches!(error, DiskError::Io { .. }) && error.is_no_space()) {
         return error;
     }
     let needed = bytes.saturating_add(START_BYTES);
     let free = disk.free_bytes().unwrap_or(0);
     // If this fails as well, the process still exits with the first error.
-    let noted = disk.open(NAME).and_then(|file| {
-        file.write_at(0, &encode(needed))?;
-        file.sync()
-    });
-    let unnoted = noted.err().map(|error| format!(" (and this cannot be recorded: {error})"));
-    let what = format!("{error}{}", unnoted.unwrap_or_default());
+    let what = match overwrite_needed_bytes(disk, needed) {
+        Ok(()) => error.to_string(),
+        Err(second) => format!("{error} (and this cannot be recorded: {second})"),
+    };
     DiskError::NoSpace { what, needed, free }
 }
 
 fn encode(needed: u64) -> Vec<u8> {
-    let mut bytes = needed.to_be_bytes().to_vec();
-    bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_be_bytes());
-    bytes
+    crc::with_checksum(needed.to_be_bytes().to_vec())
 }
 
 fn decode(bytes: &[u8]) -> Option<u64> {
-    let (number, sum) = bytes.split_at_checked(LEN - 4)?;
-    let sound = u32::from_be_bytes(sum.try_into().ok()?) == crc32c::crc32c(number);
-    sound.then(|| number.try_into().ok().map(u64::from_be_bytes)).flatten()
+    crc::strip_checksum(bytes)?.try_into().ok().map(u64::from_be_bytes)
 }
 
 #[cfg(test)]

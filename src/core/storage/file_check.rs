@@ -83,37 +83,39 @@ impl FileCheckFindings {
 
 /// Checks all names and re-creates missing ones. Must be called by the thread that writes data files.
 pub fn look(disk: &dyn Disk, expected: &ExpectedFiles) -> FileCheckFindings {
-    let mut looked = FileCheckFindings::default();
+    let mut findings = FileCheckFindings::default();
     // The tables of the data files belong to the handles and must not change with the names.
     let under = disk.under().unwrap_or(disk);
     match put_back(under, &*expected.file, &expected.name, &expected.aside) {
-        Ok(was_gone) => looked.note(&expected.name, Ok(was_gone)),
-        Err(error) => looked.nameless = Some(error.to_string()),
+        Ok(was_gone) => findings.note(&expected.name, Ok(was_gone)),
+        Err(error) => findings.nameless = Some(error.to_string()),
     }
     // A link to a missing file would look like a lost file.
-    if looked.nameless.is_none() {
-        looked.note(CURRENT, link_back(under, &expected.name, &expected.aside));
+    if findings.nameless.is_none() {
+        findings.note(CURRENT, link_back(under, &expected.name, &expected.aside));
     }
     if let Some(promised) = expected.promised {
-        looked.note(promise::NAME, promise::keep(disk, promised));
+        findings.note(promise::NAME, promise::keep(disk, promised));
     }
     if let Some(loss) = expected.loss {
-        looked.note(RECOVERING, unless_there(disk, RECOVERING, || loss::write(disk, loss)));
+        findings.note(RECOVERING, unless_there(disk, RECOVERING, || loss::write(disk, loss)));
     }
     for mark in &expected.marks {
-        looked.note(mark, unless_there(disk, mark, || whole::write(disk, mark, &[])));
+        findings.note(mark, unless_there(disk, mark, || whole::write(disk, mark, &[])));
     }
     if expected.marks.contains(&reserve::NAME) {
-        looked.note(reserve::NAME, reserve::refill(disk).map(|()| false));
+        findings.note(reserve::NAME, reserve::refill(disk).map(|()| false));
     }
-    if let Some((generation, offset)) = expected.synced.filter(|_| looked.nameless.is_none()) {
+    if let Some((generation, offset)) = expected.synced
+        && findings.nameless.is_none()
+    {
         let note = || synced::write(disk, generation, offset).and_then(|()| disk.sync_dir());
-        looked.note(synced::SYNCED, unless_there(disk, synced::SYNCED, note));
+        findings.note(synced::SYNCED, unless_there(disk, synced::SYNCED, note));
     }
     for (name, content) in expected.kept.iter() {
-        looked.note(name, unless_there(disk, name, || whole::write(disk, name, content)));
+        findings.note(name, unless_there(disk, name, || whole::write(disk, name, content)));
     }
-    looked
+    findings
 }
 
 /// Removes unfinished copies that an earlier process has left. If the data file itself is missing, its copy is moved
@@ -150,17 +152,17 @@ fn put_back(
     if file.is_named(name)? {
         return Ok(false);
     }
-    let again = format!("{name}{AGAIN}");
+    let copy_name = format!("{name}{AGAIN}");
     // An earlier check may have redirected the handles to the copy, and failed after that.
-    if !file.is_named(&again)? {
-        make_room(disk, &again, file.len()?)?;
-        copy(disk, file, &again)?;
-        file.lead_to(&again)?;
+    if !file.is_named(&copy_name)? {
+        make_room(disk, &copy_name, file.len()?)?;
+        copy(disk, file, &copy_name)?;
+        file.lead_to(&copy_name)?;
     }
     if disk.exists(name)? {
         disk.rename(name, &format!("orphans/{name}-in-its-place-{aside}"))?;
     }
-    disk.rename(&again, name)?;
+    disk.rename(&copy_name, name)?;
     disk.sync_dir()?;
     Ok(true)
 }
@@ -183,18 +185,18 @@ fn make_room(disk: &dyn Disk, copy: &str, bytes: u64) -> Result<(), DiskError> {
 
 /// Copies the file and compares the copy. The content is durable when this returns, but not the name.
 pub fn copy(disk: &dyn Disk, file: &dyn DiskFile, to: &str) -> Result<(), DiskError> {
-    let made = disk.create(to)?;
+    let copy = disk.create(to)?;
     let len = file.len()?;
     let pieces = || (0..len).step_by(PIECE as usize).map(|at| (at, PIECE.min(len - at) as usize));
     for (at, bytes) in pieces() {
-        made.write_at(at, &read(file, at, bytes)?)?;
+        copy.write_at(at, &read(file, at, bytes)?)?;
     }
-    made.sync()?;
+    copy.sync()?;
     // Compare the copy, because a misdirected read may have returned the data of another offset.
     for (at, bytes) in pieces() {
-        let mut there = vec![0; bytes];
-        made.read_at(at, &mut there)?;
-        if there != read(file, at, bytes)? {
+        let mut copied = vec![0; bytes];
+        copy.read_at(at, &mut copied)?;
+        if copied != read(file, at, bytes)? {
             return Err(DiskError::Changed { name: to.to_owned(), offset: at });
         }
     }

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::block_repair::read_unchecked;
 use super::set_aside::SetAsideFile;
 use super::task::RECOVERING;
-use super::{Disk, DiskError, whole};
+use super::{Disk, DiskError, crc, whole};
 use crate::types::{Chain, Epoch, Generation, Seq, Tip};
 
 /// Length of the checksum.
@@ -63,16 +63,10 @@ impl LossBound {
 
 /// Reads the loss that is not recovered yet. If its record cannot be decoded, anything up to now counts as lost.
 pub fn read(disk: &dyn Disk, promised: Epoch) -> Result<Option<LossBound>, DiskError> {
-    if !disk.exists(RECOVERING)? {
-        return Ok(None);
-    }
-    let file = disk.open(RECOVERING)?;
-    let mut bytes = vec![0; (file.len()? as usize).min(LEN)];
-    file.read_at(0, &mut bytes)?;
-    let generation = Generation(u64::MAX);
-    let end = u64::MAX;
-    let unknown = LossBound { epoch: promised, generation, end, bound: None };
-    Ok(Some(decode(&bytes).unwrap_or(unknown)))
+    let unknown =
+        LossBound { epoch: promised, generation: Generation(u64::MAX), end: u64::MAX, bound: None };
+    let bytes = whole::read_if_exists(disk, RECOVERING, LEN as u64)?;
+    Ok(bytes.map(|bytes| decode(&bytes).unwrap_or(unknown)))
 }
 
 /// Makes `loss` durable, and combines it with an earlier one. While an earlier loss is not recovered, nothing is
@@ -108,21 +102,15 @@ fn encode(loss: LossBound) -> Vec<u8> {
     let LossBound { epoch, generation, end, bound } = loss;
     let known = u64::from(bound.is_some());
     let bound = bound.unwrap_or_default();
-    let mut bytes = Vec::with_capacity(LEN);
-    for number in [epoch.0, generation.0, end, known, bound.epoch.0, bound.seq.0, bound.offset] {
-        bytes.extend_from_slice(&number.to_be_bytes());
-    }
-    bytes.extend_from_slice(&bound.chain.0);
-    bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_be_bytes());
-    bytes
+    let numbers = [epoch.0, generation.0, end, known, bound.epoch.0, bound.seq.0, bound.offset];
+    crc::with_checksum([numbers.map(u64::to_be_bytes).as_flattened(), &bound.chain.0].concat())
 }
 
 fn decode(bytes: &[u8]) -> Option<LossBound> {
-    let (fields, sum) = bytes.split_at_checked(bytes.len().checked_sub(SUM)?)?;
-    let whole = [OLD_LEN, LEN].contains(&bytes.len());
-    if !whole || u32::from_be_bytes(sum.try_into().ok()?) != crc32c::crc32c(fields) {
+    if ![OLD_LEN, LEN].contains(&bytes.len()) {
         return None;
     }
+    let fields = crc::strip_checksum(bytes)?;
     let number = |at: usize| Some(u64::from_be_bytes(*fields.get(at..)?.first_chunk()?));
     let bound = (number(24) == Some(1)).then(|| {
         let epoch = Epoch(number(32)?);

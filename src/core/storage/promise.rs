@@ -8,7 +8,7 @@
 //! file may be only in the page cache because an earlier sync has failed. So it is written again before it is used. A
 //! first start promises epoch 0, which no election has. Therefore a used disk without the file has lost it.
 
-use super::{Disk, DiskError, DiskFile, whole};
+use super::{Disk, DiskError, DiskFile, crc, whole};
 use crate::types::Epoch;
 
 /// Name of the file.
@@ -38,12 +38,12 @@ pub fn read(disk: &dyn Disk) -> Result<Option<Epoch>, PromiseError> {
     let file = disk.open(NAME)?;
     let promised = whole_copies(&*file)?.ok_or(PromiseError::Damaged)?;
     // It may have been read from the page cache, after a process was killed before its sync, or its sync failed.
-    if mutant!(PromiseFromCache) {
+    if !mutant!(PromiseFromCache) {
+        // This also makes the name durable.
+        write_new(disk, promised)?;
+    } else {
         file.sync()?;
         disk.sync_dir()?;
-    } else {
-        // This also makes the name durable.
-        write_new(disk, promised)?
     }
     Ok(Some(promised))
 }
@@ -65,8 +65,7 @@ pub fn write(disk: &dyn Disk, epoch: Epoch) -> Result<(), DiskError> {
 
 /// Makes sure that the promise of a running process is still on the disk. True if it was missing or less than `epoch`.
 pub fn keep(disk: &dyn Disk, epoch: Epoch) -> Result<bool, DiskError> {
-    if disk.exists(NAME)? && whole_copies(&*disk.open(NAME)?)?.is_some_and(|stored| stored >= epoch)
-    {
+    if look(disk)?.is_some_and(|stored| stored >= epoch) {
         return Ok(false);
     }
     write_new(disk, epoch)?;
@@ -75,8 +74,7 @@ pub fn keep(disk: &dyn Disk, epoch: Epoch) -> Result<bool, DiskError> {
 
 /// The greater of the valid copies; None if neither is valid.
 fn whole_copies(file: &dyn DiskFile) -> Result<Option<Epoch>, DiskError> {
-    let mut bytes = vec![0; (file.len()? as usize).min(2 * COPY_LEN)];
-    file.read_at(0, &mut bytes)?;
+    let bytes = whole::read_prefix(file, 2 * COPY_LEN as u64)?;
     Ok(bytes.chunks(COPY_LEN).filter_map(decode).max())
 }
 
@@ -85,20 +83,12 @@ fn write_new(disk: &dyn Disk, epoch: Epoch) -> Result<(), DiskError> {
 }
 
 fn both_copies(epoch: Epoch) -> Vec<u8> {
-    let mut bytes = vec![0; 2 * COPY_LEN];
-    for copy in bytes.chunks_mut(COPY_LEN) {
-        copy[..8].copy_from_slice(MAGIC);
-        copy[8..16].copy_from_slice(&epoch.0.to_be_bytes());
-        let sum = crc32c::crc32c(&copy[..16]);
-        copy[16..20].copy_from_slice(&sum.to_be_bytes());
-    }
-    bytes
+    let mut copy = crc::with_checksum([*MAGIC, epoch.0.to_be_bytes()].concat());
+    copy.resize(COPY_LEN, 0);
+    copy.repeat(2)
 }
 
 fn decode(copy: &[u8]) -> Option<Epoch> {
-    let sum = u32::from_be_bytes(copy.get(16..20)?.try_into().ok()?);
-    if &copy[..8] != MAGIC || crc32c::crc32c(&copy[..16]) != sum {
-        return None;
-    }
-    Some(Epoch(u64::from_be_bytes(copy[8..16].try_into().ok()?)))
+    let epoch = crc::strip_checksum(copy.get(..20)?)?.strip_prefix(MAGIC)?;
+    Some(Epoch(u64::from_be_bytes(epoch.try_into().ok()?)))
 }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::block_repair::read_unchecked;
 use super::loss::{self, LossBound};
 use super::task::generation_of;
-use super::{Disk, DiskError};
+use super::{Disk, DiskError, crc};
 use crate::types::{Chain, Epoch, Generation};
 
 /// A file that has the bytes of a data file from `offset` on.
@@ -59,16 +59,11 @@ impl SetAsideFile {
         for SetAsidePiece { offset, name } in pieces {
             text += &format!("{offset} {name}\n");
         }
-        let sum = crc32c::crc32c(text.as_bytes());
-        [text.as_bytes(), &sum.to_be_bytes()].concat()
+        crc::with_checksum(text.into_bytes())
     }
 
     fn decode(bytes: &[u8]) -> Option<SetAsideFile> {
-        let (text, sum) = bytes.split_last_chunk()?;
-        if u32::from_be_bytes(*sum) != crc32c::crc32c(text) {
-            return None;
-        }
-        let mut lines = str::from_utf8(text).ok()?.lines();
+        let mut lines = str::from_utf8(crc::strip_checksum(bytes)?).ok()?.lines();
         let mut words = lines.next()?.splitn(6, ' ');
         let mut number = || words.next()?.parse::<u64>().ok();
         let generation = Generation(number()?);
@@ -82,15 +77,8 @@ impl SetAsideFile {
             Some(SetAsidePiece { offset: offset.parse().ok()?, name: name.to_owned() })
         };
         let pieces: Vec<SetAsidePiece> = lines.map(piece).collect::<Option<_>>()?;
-        (!pieces.is_empty()).then_some(SetAsideFile {
-            generation,
-            epoch,
-            end,
-            synced,
-            is_all,
-            file,
-            pieces,
-        })
+        let set_aside = SetAsideFile { generation, epoch, end, synced, is_all, file, pieces };
+        (!set_aside.pieces.is_empty()).then_some(set_aside)
     }
 }
 
@@ -116,18 +104,14 @@ fn find(disk: &dyn Disk, loss: &LossBound) -> Result<Option<SetAsideFile>, DiskE
             && chain == bound.chain.0
             && let Some(generation) = known.or(generation_of(file))
         {
-            let epoch = loss.epoch;
-            let end = bound.offset;
-            let file = file.to_owned();
-            let pieces = vec![SetAsidePiece { offset, name }];
             return Ok(Some(SetAsideFile {
                 generation,
-                epoch,
-                end,
-                synced: end,
+                epoch: loss.epoch,
+                end: bound.offset,
+                synced: bound.offset,
                 is_all: true,
-                file,
-                pieces,
+                file: file.to_owned(),
+                pieces: vec![SetAsidePiece { offset, name }],
             }));
         }
     }

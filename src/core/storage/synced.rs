@@ -19,7 +19,7 @@
 //!
 //! Earlier versions wrote 20 bytes: generation, offset and their CRC32C.
 
-use super::{Disk, DiskError, whole};
+use super::{Disk, DiskError, crc, whole};
 use crate::types::Generation;
 
 /// Name of the record's file.
@@ -45,14 +45,10 @@ pub struct SyncedPosition {
 
 impl SyncedPosition {
     fn slot(self, count: u64) -> Vec<u8> {
-        let mut slot = vec![0; SLOT_LEN];
         let flags = if self.clean { CLEAN } else { 0 };
         let numbers = [count, self.generation.0, self.offset, flags];
-        for (to, number) in slot.chunks_mut(8).zip(numbers) {
-            to.copy_from_slice(&number.to_be_bytes());
-        }
-        let sum = crc32c::crc32c(&slot[..USED - 4]);
-        slot[USED - 4..USED].copy_from_slice(&sum.to_be_bytes());
+        let mut slot = crc::with_checksum(numbers.map(u64::to_be_bytes).concat());
+        slot.resize(SLOT_LEN, 0);
         slot
     }
 }
@@ -75,10 +71,14 @@ struct NewestSyncedRecord {
 /// Records that the file of `generation` is durable up to `offset`. The directory is not synced, so a power failure may
 /// lose a newly created `synced` file. Then no part of the data file is known to be durable.
 pub fn write(disk: &dyn Disk, generation: Generation, offset: u64) -> Result<(), DiskError> {
-    let more = |before: SyncedPosition| before.generation == generation && before.offset > offset;
+    let is_further =
+        |before: SyncedPosition| before.generation == generation && before.offset > offset;
     // An earlier record with a greater offset belongs to another file of this generation, and must not survive.
-    let slots =
-        if read(disk)?.is_some_and(more) { SlotsToOverwrite::Both } else { SlotsToOverwrite::One };
+    let slots = if read(disk)?.is_some_and(is_further) {
+        SlotsToOverwrite::Both
+    } else {
+        SlotsToOverwrite::One
+    };
     put(disk, SyncedPosition { generation, offset, clean: false }, slots)
 }
 
@@ -133,12 +133,9 @@ pub fn noted(disk: &dyn Disk, generation: Generation) -> Result<u64, DiskError> 
 }
 
 fn newest(disk: &dyn Disk) -> Result<Option<NewestSyncedRecord>, DiskError> {
-    if !disk.exists(SYNCED)? {
+    let Some(bytes) = whole::read_if_exists(disk, SYNCED, 2 * SLOT_LEN as u64)? else {
         return Ok(None);
-    }
-    let file = disk.open(SYNCED)?;
-    let mut bytes = vec![0; file.len()?.min(2 * SLOT_LEN as u64) as usize];
-    file.read_at(0, &mut bytes)?;
+    };
     if bytes.len() <= OLD_LEN {
         return Ok(decode_old(&bytes).map(|note| NewestSyncedRecord { slot: 0, count: 0, note }));
     }
@@ -152,9 +149,9 @@ fn newest(disk: &dyn Disk) -> Result<Option<NewestSyncedRecord>, DiskError> {
 fn put(disk: &dyn Disk, note: SyncedPosition, slots: SlotsToOverwrite) -> Result<(), DiskError> {
     let newest = newest(disk)?;
     let count = newest.as_ref().map_or(0, |newest| newest.count) + 1;
-    let there = disk.exists(SYNCED)? && disk.open(SYNCED)?.len()? == 2 * SLOT_LEN as u64;
+    let has_both_slots = disk.exists(SYNCED)? && disk.open(SYNCED)?.len()? == 2 * SLOT_LEN as u64;
     let both = || [note.slot(count), note.slot(count + 1)].concat();
-    if !there {
+    if !has_both_slots {
         return whole::write_unnamed(disk, SYNCED, &both());
     }
     let file = disk.open(SYNCED)?;
@@ -168,25 +165,17 @@ fn put(disk: &dyn Disk, note: SyncedPosition, slots: SlotsToOverwrite) -> Result
 }
 
 fn decode(slot: &[u8]) -> Option<(u64, SyncedPosition)> {
-    let numbers = sealed(slot.get(..USED)?)?;
+    let numbers = crc::strip_checksum(slot.get(..USED)?)?;
     let number = |at: usize| Some(u64::from_be_bytes(numbers[at..at + 8].try_into().ok()?));
     let clean = number(24)? == CLEAN;
-    Some((
-        number(0)?,
-        SyncedPosition { generation: Generation(number(8)?), offset: number(16)?, clean },
-    ))
+    let generation = Generation(number(8)?);
+    Some((number(0)?, SyncedPosition { generation, offset: number(16)?, clean }))
 }
 
 fn decode_old(bytes: &[u8]) -> Option<SyncedPosition> {
-    let numbers = sealed(bytes.get(..OLD_LEN)?)?;
+    let numbers = crc::strip_checksum(bytes.get(..OLD_LEN)?)?;
     let number = |at: usize| Some(u64::from_be_bytes(numbers[at..at + 8].try_into().ok()?));
     Some(SyncedPosition { generation: Generation(number(0)?), offset: number(8)?, clean: false })
-}
-
-/// The bytes without their trailing CRC32C; None if that checksum is wrong.
-fn sealed(bytes: &[u8]) -> Option<&[u8]> {
-    let (numbers, sum) = bytes.split_at_checked(bytes.len().checked_sub(4)?)?;
-    (u32::from_be_bytes(sum.try_into().ok()?) == crc32c::crc32c(numbers)).then_some(numbers)
 }
 
 #[cfg(test)]

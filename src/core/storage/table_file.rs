@@ -25,7 +25,7 @@
 
 use std::fmt;
 
-use super::{CHECK_BLOCK, Disk, DiskError, DiskFile, whole};
+use super::{CHECK_BLOCK, Disk, DiskError, DiskFile, crc, whole};
 use crate::types::{Chain, Generation};
 
 const MAGIC: &[u8; 8] = b"PMSUMS1\n";
@@ -116,26 +116,22 @@ fn chunk_sum(number: u64, sums: &[u8]) -> u32 {
 /// Parses a table. None if the bytes are not a table, or if its header is damaged.
 fn decode(bytes: &[u8]) -> Option<SavedChecksumTable> {
     let (head, rest) = bytes.split_at_checked(HEAD)?;
-    let (said, sum) = head.split_at(HEAD - 4);
-    if u32::from_be_bytes(sum.try_into().ok()?) != crc32c::crc32c(said) || &said[..8] != MAGIC {
-        return None;
-    }
-    let generation = Generation(u64::from_be_bytes(said[8..16].try_into().ok()?));
-    let base_hash = Chain(said[16..36].try_into().ok()?);
-    let blocks = u64::from_be_bytes(said[36..44].try_into().ok()?);
+    let fields = crc::strip_checksum(head)?.strip_prefix(MAGIC)?;
+    let generation = Generation(u64::from_be_bytes(fields[..8].try_into().ok()?));
+    let base_hash = Chain(fields[8..28].try_into().ok()?);
+    let blocks = u64::from_be_bytes(fields[28..].try_into().ok()?);
     // Limited by the length of the file, whatever the head says.
     let blocks = usize::try_from(blocks).ok()?.min(rest.len() / 4);
     let mut sums = Vec::with_capacity(blocks);
     let chunks = rest.chunks(4 * CHUNK + 4);
     for (number, chunk) in (0_u64..).zip(chunks) {
-        let left = (blocks - sums.len()).min(CHUNK);
+        let chunk_blocks = (blocks - sums.len()).min(CHUNK);
         let (known, sum) = chunk.split_at(chunk.len().saturating_sub(4));
         let sum: Option<[u8; 4]> = sum.try_into().ok();
-        let is_sound = known.len() == 4 * left
+        let is_sound = known.len() == 4 * chunk_blocks
             && sum.is_some_and(|sum| u32::from_be_bytes(sum) == chunk_sum(number, known));
         let (known, _) = known.as_chunks::<4>();
-        let of = |nth: usize| known.get(nth).filter(|_| is_sound);
-        sums.extend((0..left).map(|nth| of(nth).map(|sum| u32::from_be_bytes(*sum))));
+        sums.extend((0..chunk_blocks).map(|nth| is_sound.then(|| u32::from_be_bytes(known[nth]))));
     }
     Some(SavedChecksumTable { of: DataFileIdentity { generation, base_hash }, sums })
 }
@@ -152,14 +148,10 @@ pub(super) fn write(
 
 /// Reads the saved table of the data file `data`. None if there is no readable table.
 pub(super) fn read(disk: &dyn Disk, data: &str) -> Result<Option<SavedChecksumTable>, DiskError> {
-    let file = match disk.open(&name_of(data)) {
-        Ok(file) => file,
-        Err(DiskError::Missing { .. }) => return Ok(None),
-        Err(error) => return Err(error),
-    };
-    let mut bytes = vec![0; file.len()? as usize];
-    file.read_at(0, &mut bytes)?;
-    Ok(decode(&bytes))
+    match disk.open(&name_of(data)) {
+        Err(DiskError::Missing { .. }) => Ok(None),
+        file => Ok(decode(&whole::read_prefix(&*file?, u64::MAX)?)),
+    }
 }
 
 /// The saved checksums of a data file, by block: None where the table is damaged. Empty if there is no table.
@@ -181,15 +173,15 @@ impl SavedChecksumTable {
         let mut bytes = vec![0; READ_BLOCKS * CHECK_BLOCK as usize];
         for (nth, sums) in self.sums.chunks(READ_BLOCKS).enumerate() {
             let start = (nth * READ_BLOCKS) as u64 * CHECK_BLOCK;
-            let there = len.saturating_sub(start).min(sums.len() as u64 * CHECK_BLOCK) as usize;
-            let is_read = file.read_unchecked(start, &mut bytes[..there]).is_ok();
+            let present_len =
+                len.saturating_sub(start).min(sums.len() as u64 * CHECK_BLOCK) as usize;
+            let is_read = file.read_unchecked(start, &mut bytes[..present_len]).is_ok();
             for (block, sum) in (0_u64..).zip(sums) {
                 let from = (block * CHECK_BLOCK) as usize;
                 let to = ((block + 1) * CHECK_BLOCK) as usize;
-                let is_good = is_read
-                    && to <= there
-                    && sum.is_none_or(|sum| crc32c::crc32c(&bytes[from..to]) == sum);
-                if !is_good && sum.is_some() {
+                let matches =
+                    |sum| is_read && to <= present_len && crc32c::crc32c(&bytes[from..to]) == sum;
+                if !sum.is_none_or(matches) {
                     offsets.push(start + block * CHECK_BLOCK);
                 }
             }

@@ -173,17 +173,14 @@ impl DiskTaskExecutor {
             }
             if let DiskTask::Append { file, offset, bytes } = task {
                 let (numbers, bytes) = join((number, bytes), &file, offset, &mut tasks);
-                let done = append(disk, &*file, offset, &bytes);
-                if let Err(error) = &done {
-                    *broken = Some(error.to_string());
-                    sync_written(&mut written, &mut results, broken);
-                }
-                match done {
+                match append(disk, &*file, offset, &bytes) {
                     Ok(()) => written.extend(numbers.iter().map(|number| (*number, file.clone()))),
                     Err(error) => {
-                        let others = numbers[1..].iter();
                         let why = error.to_string();
+                        *broken = Some(why.clone());
+                        sync_written(&mut written, &mut results, broken);
                         results.push((number, Err(error)));
+                        let others = numbers[1..].iter();
                         results.extend(others.map(|number| (*number, Err(not_tried(&why)))));
                     }
                 }
@@ -270,8 +267,7 @@ fn sync_written(
     for (number, file) in written.drain(..) {
         let known = synced.iter().position(|(other, _)| Arc::ptr_eq(other, &file));
         let at = known.unwrap_or_else(|| {
-            let skipped = mutant!(AckBeforeSync);
-            let result = if skipped { Ok(()) } else { file.sync() };
+            let result = if !mutant!(AckBeforeSync) { file.sync() } else { Ok(()) };
             let failed = result.err().map(|error| error.to_string());
             synced.push((file, failed));
             synced.len() - 1
@@ -322,7 +318,7 @@ fn perform_one(disk: &dyn Disk, task: DiskTask) -> Result<DiskTaskResult, DiskEr
             }
             whole::while_removed(|| {
                 reserve::spend(disk, || disk.set_link(CURRENT, &target))?;
-                if mutant!(FlipNotDurable) { Ok(()) } else { disk.sync_dir() }
+                if !mutant!(FlipNotDurable) { disk.sync_dir() } else { Ok(()) }
             })?;
         }
         DiskTask::Create { name } => {
@@ -372,20 +368,18 @@ fn cut_back(
     }
     let kept = disk.create(keep_as)?;
     kept.write_at(0, header.as_bytes())?;
-    let mut at = offset;
-    while at < end {
+    let chunks =
+        || (offset..end).step_by(CHUNK as usize).map(|at| (at, CHUNK.min(end - at) as usize));
+    for (at, len) in chunks() {
         // The bytes are saved as they are, damaged or not.
-        let mut chunk = vec![0; CHUNK.min(end - at) as usize];
+        let mut chunk = vec![0; len];
         file.read_unchecked(at, &mut chunk)?;
         kept.write_at(header.len() as u64 + at - offset, &chunk)?;
-        at += chunk.len() as u64;
     }
     kept.sync()?;
     disk.sync_dir()?;
     // A read may be misdirected to another offset. So the copy is compared before the original is truncated.
-    let mut at = offset;
-    while at < end {
-        let len = CHUNK.min(end - at) as usize;
+    for (at, len) in chunks() {
         let mut cut = vec![0; len];
         let mut copy = vec![0; len];
         file.read_unchecked(at, &mut cut)?;
@@ -393,7 +387,6 @@ fn cut_back(
         if cut != copy {
             return Err(DiskError::Changed { name: file.name().to_owned(), offset: at });
         }
-        at += len as u64;
     }
     if !mutant!(CutLeftOut) {
         file.truncate(offset)?;

@@ -3,10 +3,24 @@
 //! Another process may be removing the files of the directory at the same time (see `file_check`). Then the write is
 //! repeated. A process that removes a directory reaches each name only once or twice, so a few attempts are enough.
 
-use super::{Disk, DiskError, reserve};
+use super::{Disk, DiskError, DiskFile, reserve};
 
 /// Greatest number of attempts if files are removed in the meantime.
 const ATTEMPTS: u32 = 10;
+
+/// Reads a small file, up to `bytes_max` bytes of it; None if it does not exist.
+pub(crate) fn read_if_exists(
+    disk: &dyn Disk,
+    name: &str,
+    bytes_max: u64,
+) -> Result<Option<Vec<u8>>, DiskError> {
+    disk.exists(name)?.then(|| read_prefix(&*disk.open(name)?, bytes_max)).transpose()
+}
+
+pub(crate) fn read_prefix(file: &dyn DiskFile, bytes_max: u64) -> Result<Vec<u8>, DiskError> {
+    let mut bytes = vec![0; file.len()?.min(bytes_max) as usize];
+    file.read_at(0, &mut bytes).map(|()| bytes)
+}
 
 /// Writes the file `name`. When it returns, content and name are durable.
 pub fn write(disk: &dyn Disk, name: &str, bytes: &[u8]) -> Result<(), DiskError> {
@@ -33,12 +47,12 @@ pub fn while_removed<T>(mut change: impl FnMut() -> Result<T, DiskError>) -> Res
 }
 
 fn put(disk: &dyn Disk, name: &str, bytes: &[u8]) -> Result<(), DiskError> {
-    let fresh = format!("{name}.new");
+    let temporary_name = format!("{name}.new");
     reserve::spend(disk, || {
-        let file = disk.create(&fresh)?;
+        let file = disk.create(&temporary_name)?;
         file.write_at(0, bytes)?;
         file.sync()?;
-        disk.rename(&fresh, name)
+        disk.rename(&temporary_name, name)
     })
 }
 

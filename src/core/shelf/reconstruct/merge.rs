@@ -109,11 +109,8 @@ impl DamagedFileMerge {
             ReconstructTarget::InUse { .. } => (false, false),
         };
         let sources = mixtures::sources(self.copies.len(), flips);
-        self.search = CorrectBytesSearch {
-            sources,
-            is_torn: is_torn && may_be_torn,
-            ..CorrectBytesSearch::default()
-        };
+        let is_torn = is_torn && may_be_torn;
+        self.search = CorrectBytesSearch { sources, is_torn, ..CorrectBytesSearch::default() };
         self.scan = None;
         Ok(None)
     }
@@ -192,9 +189,11 @@ impl DamagedFileMerge {
                     Vec::from_iter(flipped.map(|(at, byte)| [(at, vec![byte].into())].into()))
                 }
             };
-            let is_new =
-                |mixture: &Patches| !mixture.is_empty() && search.seen.insert(mixture.clone());
-            search.untried = mixed.into_iter().filter(is_new).map(Arc::new).collect();
+            for mixture in mixed.into_iter().filter(|mixture| !mixture.is_empty()) {
+                if search.seen.insert(mixture.clone()) {
+                    search.untried.push_back(Arc::new(mixture));
+                }
+            }
         }
         Ok(search.untried.pop_front())
     }
@@ -224,11 +223,8 @@ impl DamagedFileMerge {
             let mut block = before.clone();
             let from = at.max(offset);
             let to = unit.end.min(offset + CHECK_BLOCK);
-            apply_patches(
-                mixture,
-                from,
-                &mut block[(from - offset) as usize..(to - offset) as usize],
-            );
+            let part = &mut block[(from - offset) as usize..(to - offset) as usize];
+            apply_patches(mixture, from, part);
             if block != before {
                 Arc::make_mut(&mut self.patches).insert(offset, block.into());
             }
@@ -278,10 +274,5 @@ fn reached(found: &ScanItem<'_>, before: Option<&ScanResumePoint>) -> Option<Sca
         TransactionKind::Seal(seal) => seal,
         TransactionKind::Commit | TransactionKind::EpochStart => before?.sealed?.0,
     };
-    Some(ScanResumePoint {
-        end: tip.offset,
-        sealed: Some((seal, *tip)),
-        time_us: meta.time_us,
-        foreign: None,
-    })
+    Some(ScanResumePoint::after(seal, *tip, meta.time_us))
 }

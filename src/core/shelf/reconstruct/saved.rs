@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::{Patches, ReconstructTarget, image};
 use crate::storage::block_repair::read_unchecked;
 use crate::storage::set_aside::SetAsideFile;
-use crate::storage::{Disk, DiskError, DiskFile, disk_space, whole};
+use crate::storage::{Disk, DiskError, DiskFile, crc, disk_space, whole};
 use crate::types::{Chain, Epoch, Seq, Tip};
 
 /// The name of the saved result.
@@ -49,8 +49,7 @@ impl FilePatches {
             bytes.extend([*offset, block.len() as u64].map(u64::to_be_bytes).concat());
             bytes.extend_from_slice(block);
         }
-        bytes.extend(crc32c::crc32c(&bytes).to_be_bytes());
-        whole::write(disk, RESTORED, &bytes)
+        whole::write(disk, RESTORED, &crc::with_checksum(bytes))
     }
 
     /// Whether the reconstructed file has this position, and so everything before it.
@@ -91,9 +90,8 @@ fn decode(bytes: &[u8], piece: &str) -> Option<FilePatches> {
         let len = number(rest)?;
         rest.split_off(..usize::try_from(len).ok()?)
     }
-    let (mut rest, sum) = bytes.split_last_chunk()?;
-    let rest = &mut rest;
-    if u32::from_be_bytes(*sum) != crc32c::crc32c(rest) || counted(rest)? != piece.as_bytes() {
+    let rest = &mut crc::strip_checksum(bytes)?;
+    if counted(rest)? != piece.as_bytes() {
         return None;
     }
     let epoch = Epoch(number(rest)?);

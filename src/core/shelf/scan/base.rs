@@ -45,7 +45,7 @@ impl Scan {
         {
             self.base_records += 1;
             visit(ScanItem::Base { oid: head.oid, offset: at });
-            at = at + head.len;
+            at += head.len;
             rest = others;
         }
         if at > self.at {
@@ -138,11 +138,8 @@ impl BaseRecordHeader {
         let inner = field(16);
         let refs_at = RECORD_HEAD as u64 + (field(20) & u64::from(u32::MAX));
         let fits = len <= room && len.checked_sub(refs_at)? % 8 == 0;
-        (fits && oid == inner && oid != u64::MAX).then_some(BaseRecordHeader {
-            oid: Oid(oid),
-            len,
-            refs_at,
-        })
+        let is_valid = fits && oid == inner && oid != u64::MAX;
+        is_valid.then_some(BaseRecordHeader { oid: Oid(oid), len, refs_at })
     }
 }
 

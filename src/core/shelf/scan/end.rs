@@ -138,9 +138,5 @@ pub(super) fn holds_chain_record(
 /// All places where `pattern` occurs.
 fn find<'a>(bytes: &'a [u8], pattern: &'a [u8]) -> impl Iterator<Item = usize> + 'a {
     let first = pattern[0];
-    bytes
-        .iter()
-        .enumerate()
-        .filter(move |(at, byte)| **byte == first && bytes[*at..].starts_with(pattern))
-        .map(|(at, _)| at)
+    (0..bytes.len()).filter(move |at| bytes[*at] == first && bytes[*at..].starts_with(pattern))
 }

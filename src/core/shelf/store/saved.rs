@@ -32,11 +32,13 @@ impl Shelf {
     /// Nothing changes if the file was cut below the end of the index.
     pub fn rely_on(&mut self, index: NewlySavedIndex) -> Option<OidMap> {
         let mut freed = None;
-        let is_used = self.find(&index.saved.tip).unwrap_or(false)
-            && replay_log::read(|| {
+        let mut is_used = false;
+        if self.find(&index.saved.tip).unwrap_or(false) {
+            is_used = replay_log::read(|| {
                 freed = index.places.and_then(|places| self.index.rely_on(places));
                 freed.is_some()
             });
+        }
         self.expect_no_index();
         is_used.then(|| {
             self.lineage = Arc::default();

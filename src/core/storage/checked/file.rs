@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 
 use super::FailedCheckCounts;
 use super::table::FileChecksumState;
+use crate::storage::block_repair::apply_patch;
 use crate::storage::block_table::{BlockSums, PartialBlockChecksum, outside};
 use crate::storage::table_file::{self, BadBlocks, DataFileIdentity};
 use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile, crc};
@@ -99,25 +100,21 @@ impl CheckedFile {
         scratch: &mut ReadScratchBuffers,
     ) -> Result<ReadOutcome, DiskError> {
         let end = offset + buf.len() as u64;
-        let (Some(first), Some(last)) = (scratch.known.first(), scratch.known.last()) else {
+        let Some((first, last)) = scratch.known.first().zip(scratch.known.last()) else {
             return self.read_from(source, offset, buf).map(|()| ReadOutcome::Good);
         };
         let span = first.from.min(offset)..last.to.max(end);
         let bytes = &mut scratch.bytes;
         if span == (offset..end) {
             self.read_from(source, offset, buf)?;
-            let buf = &*buf;
-            let parts = |range| (&[][..], within(buf, offset, range), &[][..]);
-            return Ok(first_bad(&scratch.known, parts));
+            return Ok(first_bad(&scratch.known, &[(offset, buf)]));
         }
         let before = (offset - span.start) as usize;
         if span.end - span.start <= TOGETHER_BYTES_MAX {
             bytes.resize((span.end - span.start) as usize, 0);
             self.read_from(source, span.start, bytes)?;
             buf.copy_from_slice(&bytes[before..before + buf.len()]);
-            let bytes = &*bytes;
-            let parts = |range| (&[][..], within(bytes, span.start, range), &[][..]);
-            return Ok(first_bad(&scratch.known, parts));
+            return Ok(first_bad(&scratch.known, &[(span.start, bytes)]));
         }
         bytes.resize(before + (span.end - end) as usize, 0);
         self.read_from(source, offset, buf)?;
@@ -128,17 +125,7 @@ impl CheckedFile {
         if !tail.is_empty() {
             self.read_from(source, end, tail)?;
         }
-        let head = &*head;
-        let buf = &*buf;
-        let tail = &*tail;
-        let parts = |range: Range<u64>| {
-            (
-                within(head, span.start, range.clone()),
-                within(buf, offset, range.clone()),
-                within(tail, end, range),
-            )
-        };
-        Ok(first_bad(&scratch.known, parts))
+        Ok(first_bad(&scratch.known, &[(span.start, head), (offset, buf), (end, tail)]))
     }
 
     /// Copies the entries of the table, and then reads.
@@ -183,9 +170,8 @@ impl CheckedFile {
 
     /// Reads block by block, and fills unreadable blocks with zeros.
     fn read_each(&self, offset: u64, piece: &mut [u8]) {
-        for (at, block) in
-            (offset..).step_by(CHECK_BLOCK as usize).zip(piece.chunks_mut(CHECK_BLOCK as usize))
-        {
+        let size = CHECK_BLOCK as usize;
+        for (at, block) in (offset..).step_by(size).zip(piece.chunks_mut(size)) {
             if self.file.read_at(at, block).is_err() {
                 block.fill(0);
             }
@@ -216,9 +202,13 @@ impl CheckedFile {
         let mut rests: Vec<PartialBlockChecksum> = outside(piece, range.clone()).collect();
         let mut bytes = vec![0; (piece.to - piece.from) as usize];
         // Two attempts, because the first read may be misdirected and return the data of another offset.
-        let is_sound = (0..2).any(|_| self.holds(piece, &range, new, &mut bytes));
-        for rest in rests.iter_mut().filter(|_| is_sound) {
-            rest.sum = Some(crc::of(within(&bytes, piece.from, rest.range())));
+        for _ in 0..2 {
+            if self.holds(piece, &range, new, &mut bytes) {
+                for rest in &mut rests {
+                    rest.sum = Some(crc::of(within(&bytes, piece.from, rest.range())));
+                }
+                break;
+            }
         }
         rests
     }
@@ -236,16 +226,10 @@ impl CheckedFile {
         if piece.sum.is_none() || self.file.read_at(piece.from, bytes).is_err() {
             return false;
         }
-        if piece.is_of(bytes) || new.is_empty() {
-            return piece.is_of(bytes);
+        if piece.is_of(bytes) {
+            return true;
         }
-        let from = piece.from.max(range.start);
-        let to = piece.to.min(range.end);
-        bytes[(from - piece.from) as usize..(to - piece.from) as usize].copy_from_slice(within(
-            new,
-            range.start,
-            from..to,
-        ));
+        apply_patch(range.start, new, piece.from, bytes);
         piece.is_of(bytes)
     }
 }
@@ -261,14 +245,10 @@ fn within(bytes: &[u8], offset: u64, range: Range<u64>) -> &[u8] {
     &bytes[(from - offset) as usize..(to - offset) as usize]
 }
 
-/// Finds the first piece with a wrong checksum. `parts` returns the bytes of a range in three parts.
-fn first_bad<'a>(
-    known: &[PartialBlockChecksum],
-    parts: impl Fn(Range<u64>) -> (&'a [u8], &'a [u8], &'a [u8]),
-) -> ReadOutcome {
+/// `parts` are the consecutive bytes that were read, each part with its offset.
+fn first_bad(known: &[PartialBlockChecksum], parts: &[(u64, &[u8])]) -> ReadOutcome {
     let sum = |piece: &PartialBlockChecksum| {
-        let (head, middle, tail) = parts(piece.range());
-        [head, middle, tail].into_iter().fold(0, crc::append)
+        parts.iter().map(|(at, bytes)| within(bytes, *at, piece.range())).fold(0, crc::append)
     };
     match known.iter().find(|piece| piece.sum != Some(sum(piece))) {
         Some(piece) => ReadOutcome::Bad(*piece),
@@ -352,15 +332,14 @@ impl DiskFile for CheckedFile {
         for at in (0..end).step_by(CHECK_BLOCK as usize) {
             let nth = at as usize % PIECE_BYTES;
             if nth == 0 {
-                let there = len.saturating_sub(at).min(PIECE_BYTES as u64) as usize;
+                let present_len = len.saturating_sub(at).min(PIECE_BYTES as u64) as usize;
                 // An unreadable block counts as damaged.
-                if self.file.read_at(at, &mut piece[..there]).is_err() {
-                    self.read_each(at, &mut piece[..there]);
+                if self.file.read_at(at, &mut piece[..present_len]).is_err() {
+                    self.read_each(at, &mut piece[..present_len]);
                 }
             }
             let block = &piece[nth..nth + CHECK_BLOCK as usize];
-            let known = saved.sum(at / CHECK_BLOCK).filter(|_| at + CHECK_BLOCK <= len);
-            if known != Some(crc::of(block)) {
+            if at + CHECK_BLOCK > len || saved.sum(at / CHECK_BLOCK) != Some(crc::of(block)) {
                 bad.push(at);
                 good.push(BlockSums::new(at + CHECK_BLOCK));
             } else if let Some(run) = good.last_mut() {
@@ -374,9 +353,10 @@ impl DiskFile for CheckedFile {
         }
         let mut table = self.table.write();
         good.iter().for_each(|sums| table.vouch(sums));
-        for from in bad.iter().copied().filter(|_| !mutant!(BadBaseServed)) {
-            let to = (from + CHECK_BLOCK).min(end);
-            table.forget(from..to, &[PartialBlockChecksum { from, to, sum: None }]);
+        if !mutant!(BadBaseServed) {
+            for block in bad.iter().map(|from| *from..(from + CHECK_BLOCK).min(end)) {
+                table.forget(block.clone(), &[PartialBlockChecksum::spoilt(block)]);
+            }
         }
         Ok(Some(bad))
     }
@@ -402,13 +382,14 @@ impl DiskFile for CheckedFile {
                 // Any part of the data may have been written, so the known bytes there are spoilt.
                 let mut spoilt = Vec::new();
                 blocks.known(range.clone(), &mut spoilt);
-                let spoilt = spoilt.iter().map(|piece| PartialBlockChecksum {
-                    from: piece.from.max(range.start),
-                    to: piece.to.min(range.end),
-                    sum: None,
+                let spoilt = spoilt.iter().map(|piece| {
+                    PartialBlockChecksum::spoilt(
+                        piece.from.max(range.start)..piece.to.min(range.end),
+                    )
                 });
-                let left: Vec<PartialBlockChecksum> = rests.into_iter().chain(spoilt).collect();
-                blocks.forget(range, &left);
+                let remaining: Vec<PartialBlockChecksum> =
+                    rests.into_iter().chain(spoilt).collect();
+                blocks.forget(range, &remaining);
             }
         }
         written
