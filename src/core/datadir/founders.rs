@@ -7,7 +7,6 @@ use crate::types::NodeId;
 
 /// This file holds the ids of the first members as numbers separated by spaces, and their CRC32C as 8 hex digits.
 pub const MEMBERS: &str = "members";
-/// Greatest length of the members file.
 const MEMBERS_BYTES_MAX: u64 = 4096;
 
 /// Stores the ids of the first members durably.

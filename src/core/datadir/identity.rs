@@ -27,16 +27,15 @@ use crate::versions::{DIRECTORY_FORMAT, OLDEST_DIRECTORY_FORMAT, PROGRAM_VERSION
 
 /// The name of the first file.
 pub const NAME: &str = "identity.toml";
-pub(super) const SECOND: &str = "identity-copy.toml";
+pub(super) const COPY_NAME: &str = "identity-copy.toml";
 /// Marks the copy at the end of the file. After it follow the checksum and the text, with tabs instead of newlines.
 const COPY: &str = "# not to be edited: ";
-/// Greatest length of an identity file.
 const BYTES_MAX: u64 = 4096;
 
 /// Advice for a lost identity, which is the only proof that the votes and promises in the directory are this node's.
-const REMEDY: &str = "copy that file back from any copy of this directory. Without a copy, move the directory away, \
-    start the node, and admit it with `packmaster ctl member replace`. If no other node has the data: packmaster ctl \
-    rescue show DIRECTORY";
+const LOST_ADVICE: &str = "copy that file back from any copy of this directory. Without a copy, move the directory \
+    away, start the node, and admit it with `packmaster ctl member replace`. If no other node has the data: \
+    packmaster ctl rescue show DIRECTORY";
 
 /// Why a directory has no usable identity.
 #[derive(Debug, thiserror::Error)]
@@ -47,15 +46,15 @@ pub enum IdentityError {
     #[error("the system provides no random numbers: {0}")]
     Random(getrandom::Error),
     #[error(
-        "the data directory contains votes or promises, but neither {NAME} nor {SECOND}: {REMEDY}"
+        "the data directory contains votes or promises, but neither {NAME} nor {COPY_NAME}: {LOST_ADVICE}"
     )]
     Lost,
     #[error(
-        "{NAME} and {SECOND} in the data directory are from different disks, so its other files may be, too: move the \
-         directory away, start the node, and admit it with `packmaster ctl member replace`"
+        "{NAME} and {COPY_NAME} in the data directory are from different disks, so its other files may be, too: move \
+         the directory away, start the node, and admit it with `packmaster ctl member replace`"
     )]
     Mixed,
-    #[error("{NAME} in the data directory is damaged ({0}): {REMEDY}")]
+    #[error("{NAME} in the data directory is damaged ({0}): {LOST_ADVICE}")]
     Damaged(String),
     #[error(
         "a newer version has changed the data directory to format {0}, and packmaster {PROGRAM_VERSION} knows format \
@@ -134,7 +133,7 @@ pub fn mark_born(
 /// Names and content of the files after the first start, for the check that they still exist.
 pub fn kept(cluster: &str, node: NodeId, known: DiskIdentity) -> [ConstantFile; 2] {
     let text = text_of(cluster, node, DiskIdentity { born: true, ..known });
-    [NAME, SECOND].map(|name| (name.to_owned(), text.clone().into_bytes()))
+    [NAME, COPY_NAME].map(|name| (name.to_owned(), text.clone().into_bytes()))
 }
 
 fn write(
@@ -144,11 +143,11 @@ fn write(
     known: DiskIdentity,
 ) -> Result<(), IdentityError> {
     let text = text_of(cluster, node, known);
-    Ok([NAME, SECOND].iter().try_for_each(|name| whole::write(disk, name, text.as_bytes()))?)
+    Ok([NAME, COPY_NAME].iter().try_for_each(|name| whole::write(disk, name, text.as_bytes()))?)
 }
 
 fn exists(disk: &dyn Disk) -> Result<bool, DiskError> {
-    Ok(disk.exists(NAME)? || disk.exists(SECOND)?)
+    Ok(disk.exists(NAME)? || disk.exists(COPY_NAME)?)
 }
 
 fn text_of(cluster: &str, node: NodeId, known: DiskIdentity) -> String {
@@ -192,7 +191,7 @@ pub fn is_born(disk: &dyn Disk) -> Result<bool, IdentityError> {
 
 /// Reads the identity from the two files. Also returns whether the first file needs a repair.
 fn parsed(disk: &dyn Disk) -> Result<(IdentityFile, bool), IdentityError> {
-    match (parsed_file(disk, NAME), parsed_file(disk, SECOND)) {
+    match (parsed_file(disk, NAME), parsed_file(disk, COPY_NAME)) {
         (Ok((first, _)), Ok((second, _))) if first.disk_uuid != second.disk_uuid => {
             Err(IdentityError::Mixed)
         }
@@ -283,7 +282,7 @@ mod tests {
         let (disk, other) = (MemDisk::new(), MemDisk::new());
         let make = |disk| read_or_make(disk, "shop", NodeId(1), new_uuid);
         let known = make(&disk).unwrap();
-        for name in [NAME, SECOND, NAME] {
+        for name in [NAME, COPY_NAME, NAME] {
             disk.remove(name).unwrap();
             assert_eq!(make(&disk).unwrap().disk_uuid, known.disk_uuid);
             put(&disk, name, b"garbage");

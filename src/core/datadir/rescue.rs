@@ -32,7 +32,7 @@ const OF_THE_OLD: [&str; 10] = [
     "raft-b.log",
     promise::NAME,
     identity::NAME,
-    identity::SECOND,
+    identity::COPY_NAME,
     founders::MEMBERS,
     RECOVERING,
     REJOINING,

@@ -23,7 +23,6 @@ const EPOCHS: u64 = 1000;
 pub const IDS_AHEAD: u64 = 100;
 /// This many oids are skipped, since the old cluster may have given them out.
 pub const OIDS_AHEAD: u64 = 1 << 20;
-/// Only this many lost transactions are listed for people.
 const SHOWN: usize = 10;
 
 /// All surviving nodes of a cluster.
@@ -37,7 +36,6 @@ pub struct MissingData {
     transactions: Vec<MissingTransaction>,
     /// Number of further transactions that must have existed, but that no survivor has.
     more: u64,
-    /// The reason why even more may be lost, if there is one.
     open: Option<String>,
 }
 
@@ -45,7 +43,6 @@ pub struct MissingData {
 struct MissingTransaction {
     meta: TxMeta,
     objects: usize,
-    /// The name of the survivor that has the transaction.
     at: String,
 }
 
@@ -196,7 +193,6 @@ impl Survivors {
         self.knows_all_decisions(counts) && self.whole(&voters, counts) >= needed
     }
 
-    /// Whether a majority of Raft's voters is left.
     fn knows_all_decisions(&self, counts: fn(&Survivor) -> bool) -> bool {
         let voters = self.known().raft_voters;
         self.whole(&voters, counts) >= majority(voters.len())

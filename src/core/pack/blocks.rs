@@ -101,7 +101,6 @@ impl BaseBlockHashes {
 pub struct BlockHasher {
     block_bytes: u64,
     done: u64,
-    /// The running hash of the last block, which is not complete yet.
     sha: Sha1,
     hashes: Vec<Hash>,
 }
@@ -165,7 +164,6 @@ impl PartialHashList {
         }
     }
 
-    /// The number of the next missing hash.
     pub fn next(&self) -> u64 {
         self.hashes.len() as u64
     }

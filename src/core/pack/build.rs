@@ -28,7 +28,6 @@ use crate::types::{Chain, CommitId, Generation, Oid, Seq, Tip};
 
 /// Greatest number of slots in an offset map: 16 to 32 GiB.
 const MAP_SLOTS_MAX: u64 = 1 << 32;
-/// Offsets of the base transaction's length and of its first record.
 const LENGTH_AT: u64 = 8;
 const RECORDS_AT: u64 = 16;
 
@@ -38,7 +37,6 @@ pub struct BuildBaseJob {
     to: String,
     /// Size of the blocks to hash, in bytes; None: they are not hashed.
     block_bytes: Option<u64>,
-    /// Bytes read before the base was begun.
     read: u64,
     /// False for a plain file of stock Durus.
     has_seal: bool,
@@ -98,7 +96,6 @@ struct BaseWriter {
     kept: Option<RoaringTreemap>,
     removed: RoaringTreemap,
     out: PackOutputWriter,
-    /// The offsets of the objects in the new file.
     index: OidMap,
 }
 
@@ -159,7 +156,6 @@ impl BuildBaseJob {
         BuildBaseJob { has_seal: false, ..BuildBaseJob::whole(file, to) }
     }
 
-    /// Bytes read and written so far.
     pub(super) fn moved(&self) -> u64 {
         match &self.stage {
             BuildStage::Start(_) | BuildStage::Over => 0,

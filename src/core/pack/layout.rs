@@ -15,11 +15,8 @@ use crate::shelf::{Moment, OffsetMap, OidMap, Scan, ScanResumePoint, ScanStepRes
 use crate::storage::{DiskError, DiskFile};
 use crate::types::Oid;
 
-/// Bytes collected before they are written.
 const WRITE_BYTES: usize = 1 << 20;
-/// Offset of the first record of a base.
 const RECORDS_AT: u64 = 16;
-/// Bytes read in one step.
 const STEP_BYTES: u64 = 4 << 20;
 
 /// The objects of a file as of its end or an earlier seq.

@@ -44,7 +44,6 @@ pub struct MarkJob {
     /// Length of the records that were visited from the root, and then from the objects that changed since P.
     reached_bytes: u64,
     touched_bytes: u64,
-    /// Bytes of the file that an earlier mark has read, and bytes that finished walks have read.
     skipped: u64,
     walked: u64,
     moved: u64,

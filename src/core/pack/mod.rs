@@ -46,7 +46,6 @@ use crate::types::{Chain, Generation, Oid, Seq, Tip};
 
 /// Bytes that a step reads or writes, approximately. A node offers the processor to other threads after each step.
 const STEP_BYTES: u64 = 128 << 10;
-/// Greatest number of objects that a step visits.
 const STEP_OBJECTS: u32 = 1000;
 
 /// Long work on files, to be called in steps until it is done. A caller that stops before that, or after an error, must

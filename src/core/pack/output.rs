@@ -7,7 +7,6 @@ use sha1::{Digest, Sha1};
 use crate::storage::{DiskError, DiskFile};
 use crate::types::Chain;
 
-/// Bytes collected before they are written.
 const WRITE_BYTES: u64 = 1 << 20;
 /// Bytes written between two syncs of a base, on a node that also syncs commits. A commit may wait for this much I/O.
 const SYNC_EVERY: u64 = 256 << 10;
@@ -15,12 +14,9 @@ const SYNC_EVERY: u64 = 256 << 10;
 /// A file that is written from its beginning to its end.
 pub(super) struct PackOutputWriter {
     pub file: Arc<dyn DiskFile>,
-    /// Offset of the first byte in `buf`.
     at: u64,
     buf: Vec<u8>,
-    /// Bytes written since the last sync.
     unsynced: u64,
-    /// Sync after this many bytes, not only at the end.
     pub sync_every: u64,
     /// During the second pass of a restore: the hash of its bytes, and the end of the file.
     second_pass: Option<(Sha1, u64)>,
@@ -42,7 +38,6 @@ impl PackOutputWriter {
         self.at + self.buf.len() as u64
     }
 
-    /// Bytes that go into the file.
     pub fn written(&self) -> u64 {
         self.second_pass.as_ref().map_or(self.end(), |(_, end)| *end)
     }

@@ -3,7 +3,6 @@
 //! Before each step of a job, the caller asks how long to wait. A node waits on the job's thread, the simulator in its
 //! event queue. Only a little unused time is saved up, so that a job that was idle cannot occupy the disk afterwards.
 
-/// Greatest amount of unused time that counts, in microseconds.
 const SAVED_US_MAX: u64 = 200_000;
 
 /// The rate limiter of one job: counts the job's bytes since a starting time.

@@ -27,7 +27,6 @@ use crate::types::{Chain, Epoch, Oid, Tip};
 
 /// Greatest number of damaged blocks. They are kept in memory: 64 MiB.
 const BLOCKS_MAX: usize = 16 << 10;
-/// Number of object offsets that a step adds to the index.
 const STEP_PLACES: usize = 8 << 10;
 /// Placeholder offset in the index for an object of the base whose slot in the offset map is lost.
 const NOWHERE: u64 = 1;
@@ -54,7 +53,6 @@ pub(super) struct DamageSkippingScan {
     file: Arc<dyn DiskFile>,
     stage: DamageScanStage,
     lost: UnverifiableByteRanges,
-    /// The greatest offset that was reached.
     at: u64,
 }
 

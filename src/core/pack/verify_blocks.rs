@@ -22,7 +22,6 @@ use crate::storage::block_repair::{apply_patches, read_unchecked};
 use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile};
 use crate::types::Chain;
 
-/// Bytes read at a time.
 const READ: u64 = 64 << 10;
 
 /// One step of a check. The steps use a common value, the *current chain*.

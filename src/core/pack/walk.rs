@@ -92,7 +92,6 @@ impl IndexBuildingScan {
         Ok(())
     }
 
-    /// The tip after the last transaction that was read, and its time.
     pub fn tip(&self) -> (Tip, u64) {
         (self.scan.sealed().map_or_else(Tip::default, |(_, tip)| tip), self.scan.time_us())
     }
@@ -102,7 +101,6 @@ impl IndexBuildingScan {
         self.scan.sealed().map_or(Generation(0), |(info, _)| info.generation)
     }
 
-    /// Bytes read and bytes in the file.
     pub fn position(&self) -> (u64, u64) {
         let (at, end) = self.scan.position();
         (self.damage_scan.as_ref().map_or(at, DamageSkippingScan::position), end)
@@ -157,7 +155,6 @@ impl IndexBuildingScan {
         }
     }
 
-    /// Access to the records that were read.
     pub fn records(&self) -> IndexedRecordReader {
         IndexedRecordReader {
             lost: self.lost.clone(),
@@ -166,7 +163,6 @@ impl IndexBuildingScan {
     }
 }
 
-/// Records the offsets of the objects that a scan has found.
 pub(super) fn place(index: &mut OidMap, found: &ScanItem<'_>) {
     for_each_record(found, |oid, offset| _ = index.insert(oid, offset));
 }
@@ -187,10 +183,8 @@ pub(super) struct IndexedRecordReader {
     file: Arc<dyn DiskFile>,
     end: u64,
     blocks: Vec<CachedFileBlock>,
-    /// The buffer for a record that spans several blocks.
     long: Vec<u8>,
     lost: UnverifiableByteRanges,
-    /// Bytes read so far.
     pub read: u64,
 }
 
@@ -285,7 +279,6 @@ pub(super) struct ReachabilityWalk {
 }
 
 impl ReachabilityWalk {
-    /// A walk that stops at the objects in `seen`.
     pub fn beyond(seen: RoaringTreemap) -> ReachabilityWalk {
         ReachabilityWalk { waiting: OidQueue::default(), seen }
     }
@@ -313,7 +306,6 @@ impl ReachabilityWalk {
         Ok(Some((oid, raw)))
     }
 
-    /// The number of visited objects and of all objects, as an estimate of the progress.
     pub fn progress(&self, index: &OidMap) -> (u64, u64) {
         (self.seen.len() - self.waiting.len(), index.len())
     }
@@ -324,7 +316,6 @@ impl ReachabilityWalk {
 /// An object is usually older than those that it refers to. So most numbers arrive in ascending order and need no heap.
 #[derive(Default)]
 struct OidQueue {
-    /// Numbers in ascending order.
     rising: VecDeque<u64>,
     /// Numbers that arrived when `rising` contained a greater one.
     others: BinaryHeap<Reverse<u64>>,

@@ -29,7 +29,6 @@ struct FileCopyProgress {
     written: u64,
     /// The bytes after `written`, as far as they were read.
     pending: Vec<u8>,
-    /// Number of bytes that the source has sent.
     moved: u64,
 }
 
@@ -45,7 +44,6 @@ impl FileCopy {
         FileCopy { source: source.clone(), offered: offered.clone(), copy, state }
     }
 
-    /// A read-only `DiskFile` view of this copy.
     pub fn as_file(self: &Arc<FileCopy>) -> Arc<dyn DiskFile> {
         Arc::new(ReadOnlyFileAdapter(self.clone()))
     }
@@ -55,7 +53,6 @@ impl FileCopy {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Number of bytes that the source has sent.
     pub fn moved(&self) -> u64 {
         self.state().moved
     }

@@ -21,9 +21,7 @@ const PIECES: [u64; 3] = [1 << 20, 1 << 12, 1 << 6];
 pub(super) struct CommonPrefix {
     /// The end of the last common transaction, and its seq; None if even the base differs.
     common: Option<(u64, Option<Seq>)>,
-    /// Number of transactions that only the replica has.
     pub ours: u64,
-    /// The replica contains everything that the source has.
     pub is_source_whole: bool,
 }
 
@@ -132,7 +130,6 @@ fn common_bytes(
     Ok(Some(from + same as u64))
 }
 
-/// The number of transactions that have the same chains.
 fn common_chain(
     source: &SharedSource,
     offer: &FileOffer,

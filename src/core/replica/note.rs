@@ -101,7 +101,6 @@ impl ReplicaResumeNote {
         Ok(note.filter(|note| note.version == VERSION))
     }
 
-    /// Whether the note is about this file.
     pub fn fits(&self, file: &dyn DiskFile) -> Result<bool, DiskError> {
         Ok(self.synced <= file.len()? && tail_hash(file, self.synced)?.to_string() == self.tail)
     }

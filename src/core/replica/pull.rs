@@ -23,11 +23,9 @@ const NOTE_BYTES: u64 = 32 << 20;
 /// The part of a source's file to copy.
 #[derive(Default)]
 pub(super) struct CopyRange<'a> {
-    /// The number of bytes that the copy contains already.
     pub written: u64,
     /// The state of the scan that has verified these bytes; None: they are not verified yet.
     pub from: Option<ScanResumePoint>,
-    /// Copy nothing after this state.
     pub until: Option<Moment>,
     /// While copying, record under this name how much is durable.
     pub notes: Option<&'a str>,
@@ -75,12 +73,10 @@ impl PullOutcome {
 }
 
 impl Replica {
-    /// The name of a new file until it gets the replica's name.
     pub(super) fn part(&self) -> String {
         part_name(&self.name)
     }
 
-    /// Makes the first copy.
     pub(super) fn begin(
         &mut self,
         source: &SharedSource,

@@ -32,9 +32,7 @@ use crate::types::{Chain, Generation, Seq, Tip};
 
 /// Bytes that are compared by a hash, and read from the source if they differ.
 const PIECE: u64 = 256 << 10;
-/// Bytes read from the source at a time.
 const FETCH: u64 = 1 << 20;
-/// Upper limit for the length of a seal.
 const SEAL_MAX: u64 = 1024;
 
 /// How a packed file can be verified to belong to the same database.
@@ -103,7 +101,6 @@ impl MapShapeAndSeal {
         }))
     }
 
-    /// Reads the offset map's shape and the seal from a file of `len` bytes.
     fn of(name: &str, len: u64, read: &mut ReadAt<'_>) -> Result<MapShapeAndSeal, ReplicaError> {
         let mut bytes = |at: u64, count: usize| {
             let mut bytes = vec![0; count];

@@ -16,7 +16,6 @@ use crate::shelf::{IncrementalSha1, Moment, Shelf, TornTail, hash_before, traili
 use crate::storage::Disk;
 use crate::types::Chain;
 
-/// Bytes compared at a time.
 const PIECE: u64 = 1 << 20;
 
 /// What the user of `packmaster replicate` has chosen for a round.

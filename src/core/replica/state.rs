@@ -45,9 +45,7 @@ pub(super) struct ReplicaState {
     pub damage: Option<String>,
     /// The note found beside the replica, even if it does not match. Dropped after the first round.
     pub note: Option<ReplicaResumeNote>,
-    /// The note that was written last.
     noted: Option<ReplicaResumeNote>,
-    /// The slow background read of the replica that is in progress.
     pub pass: Option<ReplicaScrubPass>,
 }
 
@@ -209,7 +207,6 @@ impl ReplicaState {
         Ok(note)
     }
 
-    /// Records that the replica is the beginning of this file.
     pub fn compared_with(&mut self, source: &SharedSource, offer: &FileOffer) {
         self.offer = Some(offer.clone());
         self.origin =
@@ -255,7 +252,6 @@ impl ReplicaState {
         Ok(())
     }
 
-    /// Seq and time of the newest chained transaction.
     pub fn newest(&self) -> Option<(u64, u64)> {
         self.reached.sealed.map(|(_, tip)| (tip.seq.0, self.reached.time_us))
     }

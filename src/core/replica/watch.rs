@@ -15,14 +15,12 @@ type Stamp = Box<dyn Fn() -> Option<String> + Send>;
 #[derive(Default)]
 pub(super) struct ReplicaChangeDetector {
     stamp: Option<Stamp>,
-    /// The stamp after the replica's own last change.
     own: Option<String>,
     /// Number of foreign changes that were seen, and how many of them came before the file was last found sound.
     changes: u64,
     cleared: u64,
     /// The file has been found sound since this object was made.
     is_trusted: bool,
-    /// A pass has found damage.
     is_damaged: bool,
 }
 
@@ -51,7 +49,6 @@ impl ReplicaChangeDetector {
         self.own = self.now();
     }
 
-    /// Notes that the whole file has just been verified.
     pub fn trust(&mut self) {
         self.cleared = self.changes;
         self.is_trusted = true;

@@ -43,7 +43,6 @@ pub fn adopt(disk: &dyn Disk, name: &str) -> Result<Adopted, ShelfError> {
 /// A file that was verified in one pass, and adopted if it was plain.
 pub(crate) struct VerifiedFile {
     pub opened: OpenedShelf,
-    /// The file's length before the adoption.
     pub bytes: u64,
     sums: BlockSums,
 }

@@ -9,18 +9,15 @@ use crate::types::{Oid, Seq};
 
 /// Greatest number of record offsets that are kept. Beyond it, the oldest states cannot be read any more.
 const PLACES_MAX: usize = 1_000_000;
-/// Greatest number of record offsets that are dropped in one call.
 const FORGOTTEN_MAX: usize = 4096;
 
 /// The offsets of replaced versions of objects, for clients that still read an earlier state.
 #[derive(Serialize, Deserialize)]
 pub(super) struct EarlierVersions {
-    /// The oldest state that can be read.
     since: Seq,
     /// By object and the transaction that replaced it: the object's offset before that. None: the offset is on the disk
     /// (in the saved index, or else the base), or the object did not exist.
     places: BTreeMap<(Oid, Seq), Option<u64>>,
-    /// The same entries in the order in which they were added.
     noted: VecDeque<(Seq, Oid)>,
 }
 
@@ -63,7 +60,6 @@ impl EarlierVersions {
         self.noted.front().is_some_and(|(stored, _)| *stored <= seq)
     }
 
-    /// Whether the state after transaction `seq` can be read.
     pub fn knows(&self, seq: Seq) -> bool {
         seq >= self.since
     }

@@ -20,7 +20,6 @@ use crate::types::{Chain, Oid, Seq, Tip};
 /// What a job needs to read a file around its damaged blocks.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct DamageMap {
-    /// Offsets of the damaged blocks.
     pub blocks: BTreeSet<u64>,
     /// Length of the file when this map was made.
     pub len: u64,
@@ -43,18 +42,14 @@ pub(crate) struct DamageMap {
 /// Consecutive transactions that overlap damaged blocks.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct DamagedTxRange {
-    /// The offset at which the first transaction begins.
     pub from: u64,
-    /// The offset at which each transaction ends.
     pub ends: Vec<u64>,
     /// By offset, the chains that are known from memory or from undamaged blocks. The first and the last always are.
     pub chains: BTreeMap<u64, Chain>,
-    /// The tip after the last transaction.
     pub after: Tip,
 }
 
 impl DamageMap {
-    /// The tip after all damage.
     pub fn last(&self) -> Tip {
         self.gaps.last().map_or(self.base, |gap| gap.after)
     }

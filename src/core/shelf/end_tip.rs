@@ -13,7 +13,6 @@ use super::transaction::{CHAIN_RECORD_LEN, parse_chain_record, u64_at};
 use crate::storage::DiskFile;
 use crate::types::{Chain, Tip};
 
-/// Bytes read at a time.
 const PIECE: u64 = 1 << 20;
 /// Objects may contain bytes that look like a fitting length. Each such place costs a hash of the rest of the file, so
 /// only this many are tried. A client that stores more of them on purpose can only make the result unknown.

@@ -54,15 +54,12 @@ pub(super) struct ObjectIndex {
     saved: Option<Arc<SavedRecordOffsets>>,
     /// While the index is being saved: the objects that were stored after the prefix that the saved index will cover.
     newer: Option<RoaringTreemap>,
-    /// The objects of the base.
     pub base: RoaringTreemap,
-    /// Garbage in bytes.
     pub garbage: u64,
     undo: IndexUndoLog,
 }
 
 impl ObjectIndex {
-    /// The index as it was saved.
     pub fn restored(saved: SavedRecordOffsets, base: RoaringTreemap, garbage: u64) -> ObjectIndex {
         let undo = IndexUndoLog::beginning_at(saved.tip.offset);
         ObjectIndex { saved: Some(Arc::new(saved)), base, garbage, undo, ..ObjectIndex::default() }
@@ -102,7 +99,6 @@ impl ObjectIndex {
         Some(map)
     }
 
-    /// An index of the same base, without later transactions.
     pub fn anew(&self) -> ObjectIndex {
         ObjectIndex { base: self.base.clone(), ..ObjectIndex::default() }
     }
@@ -130,7 +126,6 @@ impl ObjectIndex {
         self.undo.indexed(offset, records.len(), garbage_before);
     }
 
-    /// Whether all transactions from `offset` on can be removed from the index.
     pub fn knows_before(&self, offset: u64) -> bool {
         self.undo.reaches(offset)
     }
@@ -180,7 +175,6 @@ impl ObjectIndex {
         self.saved.as_ref().map_or(Ok(()), |saved| saved.for_each(visit))
     }
 
-    /// Removes all transactions that begin at `offset` or later.
     pub fn take_back(&mut self, offset: u64) {
         assert!(self.knows_before(offset), "transactions from {offset} on are not remembered");
         while let Some((places, garbage)) = self.undo.take_newest(offset) {
@@ -200,7 +194,6 @@ impl ObjectIndex {
         self.undo = IndexUndoLog::forgotten();
     }
 
-    /// The oids of all objects.
     pub fn oids(&self) -> RoaringTreemap {
         self.oids_after_base() | &self.base
     }
@@ -209,7 +202,6 @@ impl ObjectIndex {
         self.saved.iter().fold(self.map.oids(), |oids, saved| oids | &saved.oids)
     }
 
-    /// The greatest oid that was stored after the base.
     pub fn last(&self) -> Option<Oid> {
         self.map.last().max(self.saved.as_ref().and_then(|saved| saved.oids.max()).map(Oid))
     }
@@ -219,12 +211,10 @@ impl ObjectIndex {
         self.map.get(oid).map(offset_of)
     }
 
-    /// The saved places, if they have this object.
     pub fn saved_with(&self, oid: Oid) -> Option<&SavedRecordOffsets> {
         self.saved.as_deref().filter(|saved| saved.oids.contains(oid.0))
     }
 
-    /// Whether the object was stored after the base.
     pub fn is_after_base(&self, oid: Oid) -> bool {
         self.map.contains(oid) || self.saved_with(oid).is_some()
     }
@@ -234,7 +224,6 @@ impl ObjectIndex {
         self.is_after_base(oid) || self.base.contains(oid.0)
     }
 
-    /// The number of places in memory.
     #[cfg(test)]
     pub fn in_memory(&self) -> u64 {
         self.map.len()

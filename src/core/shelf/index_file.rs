@@ -44,7 +44,6 @@ use crate::types::{Chain, Tip};
 
 /// The name of the saved index in the data directory.
 pub const INDEX: &str = "index";
-/// The name of the index while it is written.
 pub(crate) const INDEX_UNFINISHED: &str = "index.new";
 /// A shorter data file gets no index: a start verifies all of it in less than 0.1 s.
 pub const INDEX_BYTES_MIN: u64 = 64 << 20;
@@ -160,7 +159,6 @@ fn put_set(out: &mut ChecksummingWriter, set: &RoaringTreemap) -> Result<(), Dis
     out.bytes(&bytes)
 }
 
-/// The `N` bytes before `end`.
 fn ending_at<const N: usize>(file: &dyn DiskFile, end: u64) -> Result<[u8; N], DiskError> {
     let mut bytes = [0; N];
     file.read_at(end.saturating_sub(N as u64), &mut bytes)?;

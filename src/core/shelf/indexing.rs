@@ -33,7 +33,6 @@ impl Shelf {
 pub struct IndexWriter {
     name: String,
     until: Tip,
-    /// The loader, and the offset at which its scan has begun.
     loader: Option<(ShelfLoader, u64)>,
 }
 

@@ -27,7 +27,6 @@ pub const MAP_HEAD: usize = 24;
 
 /// Greatest number of bytes of slots that share a checksum.
 const BLOCK: usize = 4096;
-/// Bytes read at a time.
 const READ: u64 = 1 << 16;
 
 /// Position and size of an offset map.
@@ -302,7 +301,6 @@ impl OffsetMap {
         Ok(is_sound.then(|| bytes.chunks_exact(width).map(number).collect()))
     }
 
-    /// Checks that these are the bytes that were verified.
     fn check(&self, block: u64, at: u64, bytes: &[u8]) -> Result<(), DiskError> {
         match self.sums.get(block as usize) {
             Some(sum) if *sum == crc::of(bytes) => Ok(()),

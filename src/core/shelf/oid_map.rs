@@ -31,7 +31,6 @@ pub struct OidMap {
     far: BTreeMap<u64, OidMapPage>,
     /// The content of the full pages: offsets by the low byte of the oid; 0 for none.
     arrays: Vec<[u64; PAGE]>,
-    /// Indexes in `arrays` that no page uses.
     unused: Vec<usize>,
     len: u64,
 }

@@ -15,7 +15,6 @@ use crate::storage::table_file::DataFileIdentity;
 use crate::storage::{BlockSums, Disk, DiskError, DiskFile, disk_space};
 use crate::types::{Chain, Generation, Seq, Tip};
 
-/// Bytes copied at a time when a torn end is saved.
 const COPY: u64 = 1 << 20;
 
 impl Shelf {
@@ -184,7 +183,6 @@ impl ShelfLoader {
         Ok(loader)
     }
 
-    /// Runs to the end.
     pub fn finish(&mut self) -> Result<OpenedShelf, ShelfError> {
         loop {
             if let Some(opened) = self.step(u64::MAX)? {
@@ -193,7 +191,6 @@ impl ShelfLoader {
         }
     }
 
-    /// The part of the file that has been read, in thousandths.
     pub fn permille(&self) -> u32 {
         let (part, whole) = self.scan.position();
         (part as f64 / whole.max(1) as f64 * 1000.0) as u32

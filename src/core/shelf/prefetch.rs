@@ -36,10 +36,8 @@ pub struct UncachedReadRequest {
     pub(super) file: Arc<dyn DiskFile>,
     pub(super) map: OffsetMap,
     pub(super) saved: Option<Arc<SavedRecordOffsets>>,
-    /// Bytes that are only brought into the page cache.
     pub(super) range: Range<u64>,
     pub(super) lineage: Arc<()>,
-    /// The file contains all bytes before this offset.
     pub(super) limit: u64,
     pub(super) indexed: Seq,
     /// The objects and their offsets. None: the offset must be read from the saved index or the base's offset map.
@@ -143,11 +141,9 @@ fn in_turn<T, R>(
 
 /// The place of a record.
 pub(super) struct RecordLocation<'a> {
-    /// Name of the file.
     pub name: &'a str,
     pub oid: Oid,
     pub offset: u64,
-    /// The record ends before this offset.
     pub limit: u64,
     /// The last indexed transaction, for error messages.
     pub indexed: Seq,

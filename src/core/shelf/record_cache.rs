@@ -31,7 +31,6 @@ pub(super) struct RecordCache {
     places: OidMap,
     /// The buffers, oldest first.
     buffers: VecDeque<Vec<u8>>,
-    /// The number of older buffers that were dropped.
     dropped: u64,
     /// The size of each buffer, a power of two.
     buffer_bytes: usize,

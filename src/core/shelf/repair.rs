@@ -31,9 +31,7 @@ const TURNED_BYTES_MAX: usize = 16 << 10;
 const CHOICES_MAX: usize = 6;
 /// Bytes that are hashed or compared at a time; a multiple of the block size.
 const PIECE: u64 = 1 << 20;
-/// Number of blocks written at once.
 const WRITE_BLOCKS: usize = 1024;
-/// Greatest length in bytes of the header of a file with saved old bytes (see `make_durable`).
 const HEAD_BYTES_MAX: u64 = 64 << 10;
 
 /// The result of a successful repair.
@@ -320,7 +318,6 @@ fn is_ours(
     Ok(ours == seal.chain.0 || next.is_some_and(|next| verify(&seal.chain, &next).is_ok()))
 }
 
-/// The bytes `from..to`, with zeros after the end of the file.
 fn piece(file: &Arc<dyn DiskFile>, from: u64, to: u64) -> Result<Vec<u8>, DiskError> {
     read_unchecked(&**file, from, (to - from) as usize)
 }
@@ -349,12 +346,10 @@ fn make_durable(disk: &dyn Disk, file: &dyn DiskFile, name: &str) -> Result<(), 
     file.sync()
 }
 
-/// The beginning of the names of files with saved bytes.
 fn kept_name(name: &str) -> String {
     format!("{name}.damaged-")
 }
 
-/// Writes the right bytes in whole blocks, and saves the old ones before.
 fn write(
     disk: &dyn Disk,
     file: &Arc<dyn DiskFile>,

@@ -38,7 +38,6 @@ pub struct SavedRecordOffsets {
     pub(super) tip: Tip,
     pub(super) oids: RoaringTreemap,
     pub(super) file: Arc<dyn DiskFile>,
-    /// Offset of the first page in the file.
     pub(super) start: u64,
     pub(super) directory: PageOidsAndChecksums,
 }

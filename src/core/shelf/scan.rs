@@ -27,7 +27,6 @@ pub use end::{ScanResult, TornTail, trailing_zeros};
 
 /// The first bytes of a shelf file.
 pub const PREFIX: &[u8; 8] = b"SHELF-1\n";
-/// Offset of the first record of the base transaction.
 pub(super) const BASE_START: u64 = 16;
 
 /// What a scan shows to its visitor.
@@ -165,11 +164,8 @@ pub struct Scan {
     sums: BlockSums,
     sealed: Option<(SealInfo, Tip)>,
     time_us: u64,
-    /// The offset of the first unchained transaction after the seal.
     foreign: Option<u64>,
-    /// Whether the transactions from `foreign` on contain any records.
     foreign_records: bool,
-    /// The offset of the last transaction before `at`, if it is empty.
     last_empty: Option<u64>,
     stop_after: Option<Seq>,
     /// The scan stops before the first chained transaction that is later than this.
@@ -395,7 +391,6 @@ impl Scan {
         }
     }
 
-    /// Hashes all bytes up to `to`, and moves there.
     fn accept(&mut self, to: u64) -> Result<(), ShelfError> {
         milestones::passed(WholeFilePassKind::Verify, self.at, self.reader.end());
         if let Some(whole) = &mut self.whole {
@@ -435,7 +430,6 @@ impl Scan {
         Ok(len == 8 || parse_plain_into(bytes, &mut self.records).is_err())
     }
 
-    /// Whether the next transaction is a chained one that is later than `moment`.
     fn is_past(&mut self) -> Result<bool, ShelfError> {
         let Some(moment) = self.moment else { return Ok(false) };
         let Some(len) = self.next_len()? else { return Ok(false) };
@@ -608,7 +602,6 @@ impl Scan {
     }
 }
 
-/// Whether the last bytes before `end` are a chain record.
 fn ends_in_chain(file: &Arc<dyn DiskFile>, end: u64) -> Result<bool, DiskError> {
     for len in [CHAIN_RECORD_LEN, SEAL_RECORD_LEN] {
         let Some(start) = end.checked_sub(len as u64) else { break };

@@ -54,19 +54,16 @@ impl StepReadCache {
         *self.lock() = keep.then(CachedRead::default);
     }
 
-    /// Provides prefetched data for this step.
     pub fn add_prefetched(&self, prefetched: UncachedReadResult) {
         if let Some(kept) = &mut *self.lock() {
             kept.prefetched = Some(prefetched);
         }
     }
 
-    /// Takes the prefetched result of looking up the object's offset on disk, if there is one.
     pub fn place(&self, oid: Oid) -> Option<Result<Option<u64>, DiskError>> {
         self.lock().as_mut()?.prefetched.as_mut()?.places.remove(&oid)
     }
 
-    /// The record of an object at this offset, if it was prefetched. Can be taken once.
     pub fn record(&self, oid: Oid, offset: u64) -> Option<Result<Bytes, ShelfError>> {
         self.lock().as_mut()?.prefetched.as_mut()?.records.remove(&(offset, oid))
     }

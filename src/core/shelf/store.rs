@@ -35,9 +35,7 @@ use crate::types::{Chain, Epoch, Generation, Oid, Seq, Tip};
 mod load;
 mod saved;
 
-/// Bytes read at a time to build the index again.
 const REINDEX_READ: u64 = 1 << 20;
-/// Number of chain records that are kept in memory.
 pub(super) const RECENT_MAX: usize = 1024;
 
 /// The chain records of the newest transactions, oldest first.
@@ -78,7 +76,6 @@ pub struct Shelf {
     #[serde(skip)]
     ends: Vec<u64>,
     tip: Tip,
-    /// The timestamp of the transaction at the tip.
     time_us: u64,
     indexed: Seq,
     #[serde(skip)]
@@ -99,7 +96,6 @@ pub struct Shelf {
     /// An identity token, replaced whenever the file is truncated or a saved index is adopted. Prefetched data is valid
     /// only while the token is unchanged.
     lineage: Arc<()>,
-    /// A page of the saved index could not be read.
     has_lost_page: Cell<bool>,
     opened_by: Option<SavedIndexExtent>,
 }
@@ -329,19 +325,16 @@ impl Shelf {
         Ok(Some((end, meta, chain)))
     }
 
-    /// For tests: empties the cache of recent chain records.
     #[cfg(test)]
     pub(crate) fn forget_recent(&mut self) {
         self.recent.clear();
     }
 
-    /// For tests: empties the index's undo log.
     #[cfg(test)]
-    pub fn forget_undo(&mut self) {
+    pub(crate) fn forget_undo(&mut self) {
         self.index.forget_undo();
     }
 
-    /// Whether `tip_at` answers without reading the file.
     pub(super) fn is_in_memory(&self, seq: Seq) -> bool {
         seq == self.seal.cut
             || seq == self.tip.seq
@@ -365,7 +358,6 @@ impl Shelf {
         &self.doubts
     }
 
-    /// Returns an error that reports damage at `offset`, and records the block as suspect.
     fn corrupt(&self, offset: u64, seq: Seq, why: &str) -> ShelfError {
         let error = Err::<(), _>(corrupt(&self.name, offset, seq, why));
         self.doubts.noted(error).expect_err("just made")
@@ -530,7 +522,6 @@ impl Shelf {
         Ok(())
     }
 
-    /// The index as of the transaction that ends at `end`.
     fn index_before(&self, end: u64) -> Result<ObjectIndex, ShelfError> {
         let mut index = self.index.anew();
         let mut records = Vec::new();

@@ -53,7 +53,6 @@ fn block_of(offset: u64) -> u64 {
     offset - offset % CHECK_BLOCK
 }
 
-/// Offsets of the blocks that contain the bytes `from..to`.
 pub fn blocks_of(from: u64, to: u64) -> impl Iterator<Item = u64> {
     (block_of(from)..to).step_by(CHECK_BLOCK as usize)
 }

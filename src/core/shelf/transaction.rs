@@ -72,7 +72,6 @@ pub struct TxMeta {
     pub commit_id: CommitId,
 }
 
-/// The prefix of the commit id in the seal of a restore.
 const RESTORED: &[u8; 8] = b"restored";
 
 impl TxMeta {
@@ -300,7 +299,6 @@ fn chain_of(prev: &Chain, data: &[u8]) -> Chain {
 pub struct ChainSoFar {
     #[serde(with = "crate::replay_log::hasher")]
     hash: Sha1,
-    /// The range of the transaction that is not hashed yet.
     unhashed: Range<usize>,
 }
 

@@ -19,7 +19,6 @@ pub(super) struct IndexUndoLog {
     transactions: VecDeque<TxUndoEntry>,
     /// The stored objects with their previous offsets, in the order of the records. None if not in the in-memory index.
     places: VecDeque<(Oid, Option<u64>)>,
-    /// All transactions that begin at this offset or later are remembered.
     from: u64,
 }
 
@@ -37,7 +36,6 @@ impl IndexUndoLog {
         IndexUndoLog { from: offset, ..IndexUndoLog::default() }
     }
 
-    /// A log that cannot undo any transaction.
     #[cfg(test)]
     pub fn forgotten() -> IndexUndoLog {
         IndexUndoLog { from: u64::MAX, ..IndexUndoLog::default() }
@@ -60,7 +58,6 @@ impl IndexUndoLog {
         }
     }
 
-    /// Forgets the transactions that begin before `offset`.
     pub fn forget_before(&mut self, offset: u64) {
         while let Some(oldest) = self.transactions.pop_front_if(|oldest| oldest.offset < offset) {
             self.places.drain(..oldest.records);
@@ -68,18 +65,15 @@ impl IndexUndoLog {
         self.from = self.from.max(offset);
     }
 
-    /// The oids that the remembered transactions from `offset` on have stored.
     pub fn stored_since(&self, offset: u64) -> impl Iterator<Item = u64> + '_ {
         let since = self.transactions.iter().rev().take_while(|tx| tx.offset >= offset);
         self.places.iter().rev().take(since.map(|tx| tx.records).sum()).map(|(oid, _)| oid.0)
     }
 
-    /// Whether all transactions from `offset` on are remembered.
     pub fn reaches(&self, offset: u64) -> bool {
         offset >= self.from
     }
 
-    /// The offset from which all transactions are remembered.
     pub fn first_offset(&self) -> u64 {
         self.from
     }

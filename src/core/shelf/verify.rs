@@ -19,7 +19,6 @@ pub struct FileChainVerifier {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct VerifySummary {
     pub generation: Generation,
-    /// The chain is correct up to the end of this transaction.
     pub tip: Tip,
 }
 

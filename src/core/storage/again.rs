@@ -12,7 +12,6 @@
 use super::{Disk, DiskError, DiskFile, reserve};
 use crate::milestones::{self, WholeFilePassKind};
 
-/// Bytes read and written at a time.
 const PIECE: u64 = 1 << 20;
 
 /// Rewrites everything from `from` to `end`, which is the end of the file, and syncs. These bytes must have been

@@ -22,7 +22,6 @@ pub struct BlockSums {
     end: u64,
     /// The checksum of the first block's piece, and of each complete block after it.
     done: Vec<u32>,
-    /// The checksum of the bytes so far in the block that contains `end`.
     open: u32,
 }
 
@@ -45,7 +44,6 @@ impl BlockSums {
         fits.then_some(BlockSums { start: 0, end, done: whole, open: rest })
     }
 
-    /// The checksums of all whole blocks of a file, and that of the bytes after them.
     pub(crate) fn parts(&self) -> (&[u32], u32) {
         assert_eq!(self.start, 0, "the checksums do not begin with the file");
         (&self.done, self.open)
@@ -110,7 +108,6 @@ impl PartialBlockChecksum {
         PartialBlockChecksum { from: range.start, to: range.end, sum: None }
     }
 
-    /// The offset of the block that contains this piece.
     pub fn block_start(&self) -> u64 {
         self.from / CHECK_BLOCK * CHECK_BLOCK
     }
@@ -130,7 +127,6 @@ impl PartialBlockChecksum {
 pub(super) struct BlockChecksumTable {
     /// Checksums by block. Undefined for blocks that are not completely known.
     sums: Vec<u32>,
-    /// One bit for each completely known block.
     whole: Vec<u64>,
     /// Pieces of all other blocks, by offset. No piece crosses the end of a block.
     pieces: BTreeMap<u64, PartialBlockChecksum>,
@@ -165,13 +161,11 @@ impl BlockChecksumTable {
         &self.sums[from..known.map_or(to, |gap| from + gap)]
     }
 
-    /// An upper bound: the table has no entries after this offset.
     fn bound(&self) -> u64 {
         let pieces = self.pieces.last_key_value().map_or(0, |(_, piece)| piece.to);
         pieces.max(self.sums.len() as u64 * CHECK_BLOCK)
     }
 
-    /// The end of the last known piece.
     pub fn end(&self) -> u64 {
         let words = self.whole.iter().enumerate().rev().find(|(_, word)| **word != 0);
         let whole = words.map_or(0, |(nth, word)| {
@@ -252,7 +246,6 @@ impl BlockChecksumTable {
         }
     }
 
-    /// Adds a piece to a range without entries, and joins it with its neighbours.
     fn insert(&mut self, mut piece: PartialBlockChecksum) {
         if let (Some(before), Some(sum)) = (self.piece_ending(piece.from), piece.sum)
             && let Some(first) = before.sum

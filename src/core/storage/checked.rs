@@ -54,7 +54,6 @@ pub struct CheckedDisk {
     /// that files and tables stay together.
     tables: Mutex<HashMap<String, Arc<FileChecksumState>>>,
     counts: Arc<FailedCheckCounts>,
-    /// Locked while tables are saved.
     saving: Mutex<()>,
 }
 

@@ -5,7 +5,6 @@
 
 use crc_fast::{CrcAlgorithm, Digest};
 
-/// The checksum of `bytes`.
 pub fn of(bytes: &[u8]) -> u32 {
     crc_fast::crc32_iscsi(bytes)
 }

@@ -22,9 +22,7 @@ use super::task::RECOVERING;
 use super::{Disk, DiskError, crc, whole};
 use crate::types::{Chain, Epoch, Generation, Seq, Tip};
 
-/// Length of the checksum.
 const SUM: usize = 4;
-/// Length of the file in version 1.
 const OLD_LEN: usize = 24 + SUM;
 const LEN: usize = 56 + Chain::LEN + SUM;
 
@@ -81,7 +79,6 @@ pub fn write_with(disk: &dyn Disk, loss: LossBound, kept: &SetAsideFile) -> Resu
     put(disk, loss, &kept.encode())
 }
 
-/// The bytes that follow the loss record in the file `recovering`.
 pub(super) fn appendix(disk: &dyn Disk) -> Result<Vec<u8>, DiskError> {
     if !disk.exists(RECOVERING)? {
         return Ok(Vec::new());

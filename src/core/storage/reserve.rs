@@ -11,7 +11,6 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::{Disk, DiskError};
 
-/// Name of the file.
 pub(crate) const NAME: &str = "reserve";
 /// Size of a complete reserve.
 pub const RESERVE_BYTES: u64 = 4 << 20;

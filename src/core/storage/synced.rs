@@ -26,9 +26,7 @@ use crate::types::Generation;
 pub const SYNCED: &str = "synced";
 /// Distance of the slots in bytes: different sectors on all known disks.
 const SLOT_LEN: usize = 4096;
-/// Length of the used part of a slot.
 const USED: usize = 36;
-/// Length of the file of earlier versions.
 const OLD_LEN: usize = 20;
 const CLEAN: u64 = 1;
 

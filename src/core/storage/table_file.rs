@@ -31,9 +31,7 @@ use crate::types::{Chain, Generation};
 const MAGIC: &[u8; 8] = b"PMSUMS1\n";
 const HEAD: usize = 48;
 const CHUNK: usize = 1024;
-/// The suffix that a table's name adds to the name of its data file.
 const END: &str = ".crc";
-/// Blocks of a data file that are compared at a time.
 const READ_BLOCKS: usize = 256;
 
 /// The name of a data file's table.
@@ -66,7 +64,6 @@ pub struct BadBlocks {
     pub offsets: Vec<u64>,
 }
 
-/// Greatest number of offsets in a message.
 const LISTED_MAX: usize = 20;
 
 impl fmt::Display for BadBlocks {
@@ -92,7 +89,6 @@ pub(super) struct SavedChecksumTable {
     sums: Vec<Option<u32>>,
 }
 
-/// The bytes of a table.
 fn encode(of: DataFileIdentity, sums: &[u32]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(HEAD + 4 * sums.len() + 4 * sums.len().div_ceil(CHUNK));
     bytes.extend_from_slice(MAGIC);
@@ -160,7 +156,6 @@ pub fn sums(disk: &dyn Disk, data: &str) -> Result<Vec<Option<u32>>, DiskError> 
 }
 
 impl SavedChecksumTable {
-    /// The checksum of a block; None if the table does not have it.
     pub fn sum(&self, block: u64) -> Option<u32> {
         let nth = usize::try_from(block).ok()?;
         self.sums.get(nth).copied().flatten()

@@ -16,7 +16,6 @@ use super::loss::{self, LossBound};
 use super::{Disk, DiskError, DiskFile, disk_space, file_check, promise, reserve, synced, whole};
 use crate::types::{Epoch, Generation};
 
-/// Consecutive appends are joined up to this many bytes.
 const WRITE_BYTES_MAX: usize = 1 << 20;
 /// An append of at most this many bytes, such as an epoch start, may use up the reserve. A longer one must leave half
 /// of the part for elections.

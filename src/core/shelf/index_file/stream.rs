@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use crate::storage::{DiskError, DiskFile, crc};
 
-/// Bytes written or read at a time.
 const PIECE: usize = 1 << 20;
 
 /// Writes an index file through a buffer, and computes the checksum of what it writes.
@@ -67,12 +66,10 @@ impl ChecksummingWriter {
 /// Nothing that is returned is checked before `finish`.
 pub(super) struct ChecksummingReader {
     file: Arc<dyn DiskFile>,
-    /// Where the checksum begins.
     end: u64,
     /// The file was read and summed up to this offset.
     read: u64,
     buf: Vec<u8>,
-    /// Bytes of `buf` that were returned.
     taken: usize,
     sum: u32,
 }
@@ -120,7 +117,6 @@ impl ChecksummingReader {
         self.array().map(u64::from_be_bytes)
     }
 
-    /// Reads what `ChecksummingWriter::list` has written.
     pub fn list<T, const N: usize>(&mut self, decode: impl Fn([u8; N]) -> T) -> Option<Vec<T>> {
         let count = self.number().filter(|count| *count <= self.left() / N as u64)? as usize;
         let mut items = Vec::with_capacity(count);

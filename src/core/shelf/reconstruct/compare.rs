@@ -50,7 +50,6 @@ pub(super) fn differences(
     Ok(found)
 }
 
-/// The differing blocks of a copy on the same machine.
 pub(super) fn all_differences(
     ours: &dyn DiskFile,
     copy: &dyn DiskFile,

@@ -8,7 +8,6 @@ use crate::storage::set_aside::SetAsidePiece;
 use crate::storage::view::{ReadOnlyFileAdapter, ReadableFile};
 use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile};
 
-/// The damaged file as it is.
 pub(super) fn of(
     disk: &dyn Disk,
     damaged: &ReconstructTarget,

@@ -23,7 +23,6 @@ use crate::storage::block_repair::{apply_patches, read_unchecked};
 use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile};
 use crate::types::{Chain, Tip};
 
-/// Bytes that a step reads, approximately.
 const STEP_BYTES: u64 = 128 << 10;
 /// A stored chain may be damaged itself. It is recognised by this many of its 20 bytes.
 const SAME_BYTES_MIN: usize = 12;
@@ -35,9 +34,7 @@ const TRIED_BYTES_MAX: u64 = 4 << 30;
 /// A merge in progress.
 pub struct DamagedFileMerge {
     damaged: ReconstructTarget,
-    /// The damaged file, without patches.
     ours: Arc<dyn DiskFile>,
-    /// The blocks in which each copy differs from `ours`.
     copies: Vec<Arc<Patches>>,
     /// Whole blocks, which are right up to `verified`.
     patches: Arc<Patches>,
@@ -59,7 +56,6 @@ struct CorrectBytesSearch {
     trial: Option<(Arc<Patches>, Scan)>,
     /// A valid unit that is not known to be the file's own.
     other: Option<(Arc<Patches>, ScanResumePoint)>,
-    /// The rest of the file may be an interrupted append.
     is_torn: bool,
 }
 
@@ -115,7 +111,6 @@ impl DamagedFileMerge {
         Ok(None)
     }
 
-    /// Where the next unit begins.
     fn at(&self) -> u64 {
         self.verified.map_or(0, |reached| reached.end)
     }

@@ -16,7 +16,6 @@ use crate::types::Chain;
 const GAP: usize = 32;
 /// Damage in two copies can be adjacent, so spots are divided ever more finely: by blocks, by sectors, and by bytes.
 const GRAINS: [usize; 3] = [CHECK_BLOCK as usize, 512, 1];
-/// Upper limit for the length of a transaction.
 const TRANSACTION_BYTES_MAX: u64 = 1 << 30;
 
 /// A way to build mixtures: candidates for the right bytes, combined from the damaged file and its copies.
@@ -31,7 +30,6 @@ pub(super) enum RepairCandidateStrategy {
     FlippedBit,
 }
 
-/// The strategies for building mixtures, in the order in which they are tried.
 pub(super) fn sources(copies: usize, flips: bool) -> VecDeque<RepairCandidateStrategy> {
     let mut sources = VecDeque::from([RepairCandidateStrategy::Whole]);
     sources.extend((copies > 1).then_some(RepairCandidateStrategy::Majority));

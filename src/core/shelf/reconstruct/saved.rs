@@ -17,7 +17,6 @@ use crate::types::{Chain, Epoch, Seq, Tip};
 
 /// The name of the saved result.
 pub const RESTORED: &str = "restored";
-/// Bytes that are copied at a time.
 const COPY: u64 = 1 << 20;
 
 /// The patches that return a damaged file to its state before the damage.

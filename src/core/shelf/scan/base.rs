@@ -143,7 +143,6 @@ impl BaseRecordHeader {
     }
 }
 
-/// Whether one of these references is the oid of chain records.
 fn has_reserved(refs: &[u8]) -> bool {
     refs.as_chunks::<8>().0.contains(&Oid::CHAIN.0.to_be_bytes())
 }

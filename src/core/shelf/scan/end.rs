@@ -135,7 +135,6 @@ pub(super) fn holds_chain_record(
     Ok(false)
 }
 
-/// All places where `pattern` occurs.
 fn find<'a>(bytes: &'a [u8], pattern: &'a [u8]) -> impl Iterator<Item = usize> + 'a {
     let first = pattern[0];
     (0..bytes.len()).filter(move |at| bytes[*at] == first && bytes[*at..].starts_with(pattern))

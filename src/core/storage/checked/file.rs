@@ -142,7 +142,6 @@ impl CheckedFile {
         self.read_pieces(source, offset, buf, scratch)
     }
 
-    /// Reads again while writes are blocked.
     fn read_again(
         &self,
         offset: u64,
@@ -168,7 +167,6 @@ impl CheckedFile {
         Err(DiskError::Rot { name: self.file.name().to_owned(), offset: bad })
     }
 
-    /// Reads block by block, and fills unreadable blocks with zeros.
     fn read_each(&self, offset: u64, piece: &mut [u8]) {
         let size = CHECK_BLOCK as usize;
         for (at, block) in (offset..).step_by(size).zip(piece.chunks_mut(size)) {
@@ -178,7 +176,6 @@ impl CheckedFile {
         }
     }
 
-    /// The first block with known bytes that are after the present end of the file.
     fn lost_from(&self, scratch: &ReadScratchBuffers) -> Result<Option<u64>, DiskError> {
         let len = self.file.len()?;
         Ok(scratch.known.iter().find(|piece| piece.to > len).map(PartialBlockChecksum::block_start))

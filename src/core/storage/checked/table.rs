@@ -10,7 +10,6 @@ use crate::storage::{CHECK_BLOCK, Disk, DiskError};
 /// A table is saved again if this many more blocks are known, or an eighth of the saved number, or if the base is
 /// complete.
 const SAVE_BLOCKS: u64 = 256;
-/// Checksums that are copied at a time while the table is locked.
 const COPIED_SUMS: usize = 64 << 10;
 
 /// What is known about a data file.
@@ -34,7 +33,6 @@ struct SavedTableExtent {
     /// Number of blocks that contain the base and its seal. The table should be saved when all of them are known.
     base_blocks: u64,
     blocks: u64,
-    /// Value of `FileChecksumState::changes` when the table was saved.
     changes: u64,
 }
 
@@ -57,7 +55,6 @@ impl FileChecksumState {
         self.saving.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The checksums of all known blocks on the medium.
     fn synced_sums(&self) -> Vec<u32> {
         let blocks = (self.synced.load(Ordering::Acquire) / CHECK_BLOCK) as usize;
         let mut sums: Vec<u32> = Vec::new();
