@@ -47,20 +47,19 @@ pub(super) fn authority(view: &ClusterView) -> Option<AuthorityStatus> {
     let members = Vec::from_iter(
         view.state.members.iter().map(|member| (&member.name, report(view, NodeId(member.id)))),
     );
-    let reports = || members.iter().filter_map(|(_, told)| *told);
-    let newest = reports().max_by_key(|told| (told.since_s, &told.authority))?;
+    let reports = || members.iter().filter_map(|(_, report)| *report);
+    let newest = reports().max_by_key(|report| (report.since_s, &report.authority))?;
+    let is_of_newest = |report: &&EnrolmentReport| report.authority == newest.authority;
     let names = |is_listed: &dyn Fn(Option<&EnrolmentReport>) -> bool| {
-        let listed = members
-            .iter()
-            .filter(|(_, told)| is_listed(told.filter(|told| told.authority == newest.authority)));
+        let listed = members.iter().filter(|(_, report)| is_listed(report.filter(is_of_newest)));
         listed.map(|(name, _)| (*name).clone()).collect()
     };
     Some(AuthorityStatus {
         fingerprint: printable(&newest.authority),
-        holders: names(&|told| told.is_some_and(|told| told.has_key)),
-        not_trusting: names(&|told| told.is_none()),
-        not_certified: names(&|told| !told.is_some_and(|told| told.is_certified)),
-        changing: reports().any(|told| told.trusts_older),
+        holders: names(&|report| report.is_some_and(|report| report.has_key)),
+        not_trusting: names(&|report| report.is_none()),
+        not_certified: names(&|report| !report.is_some_and(|report| report.is_certified)),
+        changing: reports().any(|report| report.trusts_older),
         inaccessible: names(&|report| {
             report.is_some_and(|report| !report.key_error.is_empty() && !report.key_is_damaged)
         }),

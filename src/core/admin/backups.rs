@@ -4,8 +4,8 @@ use packmaster_proto::control::ArchiveReport;
 use serde::{Deserialize, Serialize};
 
 use super::render::seconds;
-use super::rfc3339;
 use super::view::ClusterView;
+use super::{non_empty, rfc3339};
 use crate::control::{ARCHIVE_URL, Settings};
 use crate::types::NodeId;
 
@@ -59,7 +59,6 @@ pub(super) fn backups(view: &ClusterView) -> Backups {
     let ago = |wall_us: u64| {
         (wall_us > 0).then(|| (view.now_wall_us.saturating_sub(wall_us) / 1000) as f64 / 1000.0)
     };
-    let some = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
     let backup_us =
         view.heard.values().map(|heard| heard.beat.report().backup_wall_us).max().unwrap_or(0);
     let archive = view.state.settings.get(ARCHIVE_URL).map(|url| {
@@ -82,9 +81,9 @@ pub(super) fn backups(view: &ClusterView) -> Backups {
             verified_seconds_ago: ago(report.verified_wall_us),
             error: [&report.error, &report.read_error, &report.prune_error]
                 .into_iter()
-                .find_map(some),
-            fault: some(&report.fault),
-            gap: some(&report.gap),
+                .find_map(|error| non_empty(error)),
+            fault: non_empty(&report.fault),
+            gap: non_empty(&report.gap),
         }
     });
     Backups { archive, last_backup: rfc3339(backup_us), last_backup_seconds_ago: ago(backup_us) }
@@ -117,19 +116,16 @@ impl Backups {
 
 impl ArchiveStatus {
     fn row(&self) -> (&'static str, String) {
-        let mut facts = vec![
-            self.node.as_ref().map_or(self.url.clone(), |node| format!("{} by {node}", self.url)),
-        ];
-        let nothing = if self.fault.is_some() { "no copy found" } else { "nothing is written yet" };
-        facts.push(
-            self.behind_seconds
-                .map_or(nothing.into(), |behind| format!("at most {} behind", age(behind))),
-        );
+        let writer = self.node.as_ref().map_or(String::new(), |node| format!(" by {node}"));
+        let mut facts = vec![format!("{}{writer}", self.url)];
+        facts.push(match self.behind_seconds {
+            Some(behind) => format!("at most {} behind", age(behind)),
+            None if self.fault.is_some() => "no copy found".into(),
+            None => "nothing is written yet".into(),
+        });
         facts.extend(self.reaches_back_to.as_ref().map(|time| format!("back to {time}")));
-        facts.push(
-            self.verified_seconds_ago
-                .map_or("not verified yet".into(), |ago| format!("verified {} ago", age(ago))),
-        );
+        let verified = self.verified_seconds_ago.map(|ago| format!("verified {} ago", age(ago)));
+        facts.push(verified.unwrap_or("not verified yet".into()));
         facts.extend(self.gap.as_ref().map(|gap| format!("has a gap {gap}")));
         ("archive", facts.join(" · "))
     }

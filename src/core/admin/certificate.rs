@@ -3,7 +3,7 @@
 use super::model::CertificateStatus;
 use super::shell::printable;
 use super::view::ClusterView;
-use super::{hex, rfc3339};
+use super::{hex, non_empty, rfc3339};
 use crate::types::NodeId;
 
 /// From this many days before a certificate expires, the log and the status say so.
@@ -30,17 +30,17 @@ pub fn expiry_text(days_left: i64, authority: Option<&str>) -> String {
 
 /// The node's certificate, as the node last reported it; `None` without TLS.
 pub(super) fn certificate(view: &ClusterView, id: NodeId) -> Option<CertificateStatus> {
-    let told = match view.beat(id) {
+    let report = match view.beat(id) {
         Some(beat) => beat.report().certificate.as_ref()?,
         None => view.former_certificates.get(&id)?,
     };
     let seconds = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
-    let days_left = days_left(seconds(told.expires_s), seconds(view.now_wall_us / 1_000_000));
-    let given = |text: &str| Some(printable(text)).filter(|text| !text.is_empty());
-    let unused = given(&told.unused);
-    let limited_by = given(&told.limited_by);
+    let days_left = days_left(seconds(report.expires_s), seconds(view.now_wall_us / 1_000_000));
+    let optional_text = |text: &str| non_empty(&printable(text));
+    let unused = optional_text(&report.unused);
+    let limited_by = optional_text(&report.limited_by);
     let mut wrong = Vec::new();
-    if told.revoked {
+    if report.revoked {
         wrong.push("was revoked, so the other nodes refuse new connections".to_owned());
     }
     if days_left < 0 && super::authority::differing_clocks(view).next().is_some() {
@@ -60,16 +60,16 @@ pub(super) fn certificate(view: &ClusterView, id: NodeId) -> Option<CertificateS
         wrong.push(format!("cannot be replaced by the changed files ({why})"));
     }
     Some(CertificateStatus {
-        expires: rfc3339(told.expires_s.saturating_mul(1_000_000)),
-        expires_seconds: told.expires_s,
+        expires: rfc3339(report.expires_s.saturating_mul(1_000_000)),
+        expires_seconds: report.expires_s,
         days_left,
-        file: printable(&told.file),
-        wrong: Some(wrong.join(" and ")).filter(|all| !all.is_empty()),
+        file: printable(&report.file),
+        wrong: non_empty(&wrong.join(" and ")),
         unused,
         limited_by,
-        name: given(&told.name),
-        serial: given(&told.serial),
-        disk_id: given(&hex(&told.disk_uuid)),
+        name: optional_text(&report.name),
+        serial: optional_text(&report.serial),
+        disk_id: optional_text(&hex(&report.disk_uuid)),
     })
 }
 

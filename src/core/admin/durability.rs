@@ -53,23 +53,20 @@ pub(super) fn durability(view: &ClusterView) -> DurabilityStatus {
         permits: view.durability().permits().to_owned(),
         only_on_master: master.acknowledged_seq.saturating_sub(master.committed_seq),
         only_on_master_ms: master.report().alone_ms,
-        waits_for: waits_for(view, &master.report().waits_for)
-            .iter()
-            .map(|id| view.name(*id))
-            .collect(),
+        waits_for: waits_for(view, &master.report().waits_for),
         waits_ms: master.report().waits_ms,
         lost_transactions: view.state.lost_transactions,
         losses: view.state.losses.iter().map(|lost| loss(view, lost)).collect(),
     }
 }
 
-/// The voters that commits wait for by the master's report, and those that the next commit would wait for.
-fn waits_for(view: &ClusterView, said: &[u64]) -> Vec<NodeId> {
+/// The names of the voters that commits wait for by the master's report, and those that the next commit would wait for.
+fn waits_for(view: &ClusterView, reported: &[u64]) -> Vec<String> {
     if view.durability() != Durability::All || view.open_master().is_none() {
         return Vec::new();
     }
-    let away = |id: &NodeId| said.contains(&id.0) || !view.in_step(*id);
-    view.voters().into_iter().filter(away).collect()
+    let is_awaited = |id: &NodeId| reported.contains(&id.0) || !view.in_step(*id);
+    view.voters().into_iter().filter(is_awaited).map(|id| view.name(id)).collect()
 }
 
 fn loss(view: &ClusterView, lost: &TailLost) -> LossStatus {

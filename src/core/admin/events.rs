@@ -13,6 +13,7 @@ use super::history::Decision;
 use super::model::{Status, Verdict};
 use super::problems::{Problem, Severity};
 use super::rfc3339;
+use crate::control::DecisionKind;
 use crate::types::Now;
 
 /// Every election briefly changes the verdict and leaves all nodes without a role. Such changes count after this time.
@@ -125,13 +126,16 @@ impl EventDetector {
     pub fn step(&mut self, status: &Status, history: &[Decision], now: Now) -> Vec<Event> {
         let new = self.decision + 1..=status.decisions;
         let new = history.iter().filter(|decision| new.contains(&decision.number));
-        let mut events: Vec<Event> =
-            new.filter_map(|decision| self.of_decision(status, decision, now)).collect();
+        let mut events = Vec::new();
+        for decision in new {
+            events.extend(self.of_decision(status, decision, now));
+        }
         if status.own().is_some_and(|own| own.in_step) && !self.needs_history(status) {
             self.started_wall_us = None;
         }
         // A master that is cut off knows of no Raft leader.
-        let own = status.own().filter(|_| status.master.is_some() && status.raft_leader.is_some());
+        let is_connected = status.master.is_some() && status.raft_leader.is_some();
+        let own = if is_connected { status.own() } else { None };
         let me = &status.answered_by;
         let role = own.map_or("none", |own| &own.role);
         let event = |kind, node, state, text| event(status, kind, node, state, text, now);
@@ -143,12 +147,8 @@ impl EventDetector {
                 Some(why) => ("quarantined", format!("{} is quarantined: {why}", node.name)),
                 None => ("released", format!("{} is no longer quarantined", node.name)),
             };
-            events.extend(self.if_changed(
-                event(EventKind::Quarantine, Some(&node.name), state, text),
-                "released",
-                0,
-                now,
-            ));
+            let quarantine = event(EventKind::Quarantine, Some(&node.name), state, text);
+            events.extend(self.if_changed(quarantine, "released", 0, now));
         }
         let verdict =
             event(EventKind::Verdict, None, status.verdict.as_str(), status.summary.clone());
@@ -201,25 +201,25 @@ impl EventDetector {
     fn of_decision(&mut self, status: &Status, decision: &Decision, now: Now) -> Option<Event> {
         let Decision { number, what, why, node, time, epoch, .. } = decision;
         self.decision = *number;
-        let (kind, state) = match what.as_str() {
-            "opened" if self.opened != *node => {
+        let (kind, state) = match decision.kind() {
+            DecisionKind::Opened if self.opened != *node => {
                 self.opened.clone_from(node);
                 (EventKind::Promote, "master")
             }
-            "pack start" | "restore start" => (EventKind::Pack, "started"),
+            DecisionKind::PackStart | DecisionKind::RestoreStart => (EventKind::Pack, "started"),
             // The first generation is recorded before the first master serves, and is not the result of a pack.
-            "generation" if self.opened.is_some() || self.started_wall_us.is_none() => {
+            DecisionKind::Generation if self.opened.is_some() || self.started_wall_us.is_none() => {
                 (EventKind::Pack, "done")
             }
-            "pack cancel" | "pack cancelled by election" | "restore cancelled" => {
-                (EventKind::Pack, "cancelled")
-            }
-            "member added" => (EventKind::Member, "added"),
-            "member leaves" => (EventKind::Member, "leaving"),
-            "member" | "member set" => (EventKind::Member, "changed"),
-            "disk replaced" => (EventKind::Member, "replaced"),
-            "drain" => (EventKind::Member, "drained"),
-            "drain undone" => (EventKind::Member, "undrained"),
+            DecisionKind::PackCancel
+            | DecisionKind::PackInterrupted
+            | DecisionKind::RestoreCancelled => (EventKind::Pack, "cancelled"),
+            DecisionKind::MemberAdded => (EventKind::Member, "added"),
+            DecisionKind::MemberLeaves => (EventKind::Member, "leaving"),
+            DecisionKind::MemberStep | DecisionKind::MemberSet => (EventKind::Member, "changed"),
+            DecisionKind::DiskReplaced => (EventKind::Member, "replaced"),
+            DecisionKind::Drain => (EventKind::Member, "drained"),
+            DecisionKind::DrainUndone => (EventKind::Member, "undrained"),
             _ => return None,
         };
         let decided_us =
@@ -245,13 +245,9 @@ fn problem_event(status: &Status, watched: &WatchedProblem, now: Now) -> Event {
     let member = subject.as_ref().filter(|name| status.node(name).is_some());
     let plain = event(status, EventKind::Problem, member, state, text, now);
     // Several problems may begin at once.
-    let id = format!(
-        "{}-{}-{}-{code}-{}",
-        status.cluster,
-        status.answered_by,
-        now.wall_us,
-        subject.as_ref().unwrap_or(&status.cluster)
-    );
+    let Status { cluster, answered_by, .. } = status;
+    let about = subject.as_ref().unwrap_or(cluster);
+    let id = format!("{cluster}-{answered_by}-{}-{code}-{about}", now.wall_us);
     Event { id, problem: Some(ProblemDetails { code, severity, subject, advice }), ..plain }
 }
 
@@ -265,13 +261,9 @@ fn event(
 ) -> Event {
     let cluster = status.cluster.clone();
     let seen_by = status.answered_by.clone();
+    let about = node.unwrap_or(&seen_by);
     Event {
-        id: format!(
-            "{cluster}-{seen_by}-{}-{}-{}",
-            now.wall_us,
-            kind.name(),
-            node.unwrap_or(&seen_by)
-        ),
+        id: format!("{cluster}-{seen_by}-{}-{}-{about}", now.wall_us, kind.name()),
         event: kind,
         state: state.to_owned(),
         node: node.cloned(),

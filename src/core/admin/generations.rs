@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use packmaster_proto::control::{Beat, Member, OldFile, ReleasedFile, RetentionClass};
 use serde::{Deserialize, Serialize};
 
+use super::backups::newest_report;
 use super::maintenance::clock_time;
 use super::past::{ages_wall_us, ways_back};
 use super::view::ClusterView;
@@ -88,15 +89,15 @@ pub struct RetainedFiles {
 
 /// For `ctl generations`. Nodes that do not answer are shown as they last reported.
 pub fn generations(view: &ClusterView) -> GenerationListing {
-    let node = |member: &Member| NodeGenerations {
-        name: member.name.clone(),
-        answering: view.fresh_beat(NodeId(member.id)).is_some(),
-        generations: view
-            .beat(NodeId(member.id))
-            .map_or(Vec::new(), |beat| held(view, member, beat)),
-        released: view
-            .beat(NodeId(member.id))
-            .map_or(Vec::new(), |beat| beat.report().released_files.iter().map(released).collect()),
+    let node = |member: &Member| {
+        let beat = view.beat(NodeId(member.id));
+        let released_files = beat.into_iter().flat_map(|beat| &beat.report().released_files);
+        NodeGenerations {
+            name: member.name.clone(),
+            answering: view.fresh_beat(NodeId(member.id)).is_some(),
+            generations: beat.map_or(Vec::new(), |beat| held(view, member, beat)),
+            released: released_files.map(released).collect(),
+        }
     };
     GenerationListing {
         version: 1,
@@ -166,11 +167,8 @@ fn others(view: &ClusterView, member: &Member) -> Vec<MemberGeneration> {
         generation: generation_of(view, other),
         answers: view.fresh_beat(NodeId(other.id)).is_some(),
     };
-    let archive = view
-        .state
-        .settings
-        .get(ARCHIVE_URL)
-        .map(|_| MemberGeneration::archive(super::backups::newest_report(view)));
+    let has_archive = view.state.settings.contains_key(ARCHIVE_URL);
+    let archive = has_archive.then(|| MemberGeneration::archive(newest_report(view)));
     view.data_members().filter(|other| other.id != member.id).map(other).chain(archive).collect()
 }
 
@@ -208,15 +206,12 @@ fn why(
 
 fn held(view: &ClusterView, member: &Member, beat: &Beat) -> Vec<GenerationFile> {
     let settings = Settings::from_texts(&view.state.settings);
-    let why = why(view, beat, &settings, &others(view, member));
-    let texts = why.into_iter().map(|why| why.map(reason_text));
-    let mut files: Vec<GenerationFile> = old(beat)
-        .into_iter()
-        .zip(texts)
-        .map(|(file, why)| {
-            kept(view, file.generation, file.bytes, why.unwrap_or("about to be removed".to_owned()))
-        })
-        .collect();
+    let reasons = why(view, beat, &settings, &others(view, member));
+    let mut files = Vec::new();
+    for (file, reason) in old(beat).into_iter().zip(reasons) {
+        let why = reason.map_or("about to be removed".to_owned(), reason_text);
+        files.push(kept(view, file.generation, file.bytes, why));
+    }
     if let Some(position) = &beat.position {
         files.push(kept(view, position.generation, beat.file_bytes, "current".to_owned()));
     }
@@ -230,10 +225,8 @@ fn reason_text(why: KeepReason) -> String {
         KeepReason::Age => "by age (keep.age)".to_owned(),
         KeepReason::Clock => "by age (keep.age), until the clock's time is confirmed".to_owned(),
         KeepReason::Restore { until_wall_us } => {
-            format!(
-                "to undo a restore, until {} or `ctl restore --release`",
-                clock_time(until_wall_us)
-            )
+            let until = clock_time(until_wall_us);
+            format!("to undo a restore, until {until} or `ctl restore --release`")
         }
     }
 }

@@ -1,5 +1,6 @@
 //! What `ctl status` and its live view show first: the verdict in one line, and a row for each node.
 
+use super::backups;
 use super::model::{NodeStatus, Status, Verdict};
 use super::render::{milliseconds, seconds};
 use super::sentences::advised_host;
@@ -23,22 +24,17 @@ pub fn headline(status: &Status, width: usize) -> String {
         Verdict::Degraded => ("DEGRADED", "Run"),
         Verdict::Unavailable => ("UNAVAILABLE", "Run"),
     };
-    let apart = learners_apart(status).filter(|_| status.verdict != Verdict::Unavailable);
-    if let Some(apart) = apart.as_ref().filter(|_| status.verdict == Verdict::Healthy) {
-        return printable(&format!("{verdict}, {}, but {apart} in sync.", data(status)));
-    }
-    let verdict = format!(
-        "{verdict}, {}{}.",
-        data(status),
-        if apart.is_some() { ", a learner is not in sync" } else { "" }
-    );
+    let safety = data(status);
+    let verdict = match (learners_apart(status), status.verdict) {
+        (Some(apart), Verdict::Healthy) => {
+            return printable(&format!("{verdict}, {safety}, but {apart} in sync."));
+        }
+        (Some(_), Verdict::Degraded) => format!("{verdict}, {safety}, a learner is not in sync."),
+        _ => format!("{verdict}, {safety}."),
+    };
     let Some((command, why)) = status.next.first().map(|line| split_advice(line)) else {
-        return verdict
-            + if status.verdict == Verdict::Healthy && !status.needs_attention() {
-                " Nothing to do."
-            } else {
-                " The reason is below."
-            };
+        let is_well = status.verdict == Verdict::Healthy && !status.needs_attention();
+        return verdict + if is_well { " Nothing to do." } else { " The reason is below." };
     };
     let place = advised_host(why).map_or(String::new(), |host| format!(" on {host}"));
     let line = printable(&format!("{verdict} {verb}{place}: {command}"));
@@ -47,12 +43,8 @@ pub fn headline(status: &Status, width: usize) -> String {
 
 /// Data is called safe only if the nodes that answer must have every acknowledged commit.
 fn data(status: &Status) -> &'static str {
-    let voters = || {
-        status
-            .nodes
-            .iter()
-            .filter(|node| node.is_data_voter() || node.is(NodeRole::BecomingLearner))
-    };
+    let is_voter = |node: &&NodeStatus| node.is_data_voter() || node.is(NodeRole::BecomingLearner);
+    let voters = || status.nodes.iter().filter(is_voter);
     let sound = voters()
         .filter(|node| node.answering && node.quarantined.is_none() && !node.has_no_votes)
         .count();
@@ -73,7 +65,8 @@ fn data(status: &Status) -> &'static str {
 
 /// The node's commit latency in milliseconds, if its clients commit at present.
 pub fn recent_latency_ms(node: &NodeStatus) -> Option<f64> {
-    node.commit_latency_ms.filter(|_| node.commit_latency_age_ms <= Some(LATENCY_AGE_MS_MAX))
+    let is_recent = node.commit_latency_age_ms <= Some(LATENCY_AGE_MS_MAX);
+    if is_recent { node.commit_latency_ms } else { None }
 }
 
 /// The cells for [`COLUMNS`]. `age_ms` is the age of the status itself.
@@ -90,11 +83,7 @@ pub fn row(node: &NodeStatus, age_ms: u64) -> [String; 8] {
         or_dash(has_data.then(|| node.seq.to_string())),
         // The master has no lag, even if its heartbeat is older than those of its slaves.
         or_dash((has_data && !node.is(NodeRole::Master)).then(|| match node.lag.seconds {
-            1.0.. => format!(
-                "{} ({})",
-                node.lag.transactions,
-                seconds((node.lag.seconds * 1000.0) as u64)
-            ),
+            1.0.. => format!("{} ({})", node.lag.transactions, backups::age(node.lag.seconds)),
             _ => node.lag.transactions.to_string(),
         })),
         or_dash(node.answering.then(|| node.clients.to_string())),

@@ -86,15 +86,12 @@ pub fn history(
     number: u64,
 ) -> Result<History, DecisionNotFoundError> {
     let kept = &state.history;
-    let epoch = match number {
-        0 => None,
-        _ => match kept.iter().find(|decision| decision.number == number) {
-            Some(decision) => Some(decision.epoch),
-            None => return Err(not_kept(kept, number)),
-        },
-    };
-    let told = kept.iter().filter(|decision| epoch.is_none_or(|epoch| decision.epoch == epoch));
-    let decisions = told.map(|decision| tell(state, decision)).collect();
+    let epoch = kept.iter().find(|decision| decision.number == number).map(|found| found.epoch);
+    if number != 0 && epoch.is_none() {
+        return Err(not_kept(kept, number));
+    }
+    let selected = kept.iter().filter(|decision| number == 0 || Some(decision.epoch) == epoch);
+    let decisions = selected.map(|decision| decision_for_output(state, decision)).collect();
     Ok(History { version: 1, cluster: cluster.to_owned(), decisions })
 }
 
@@ -107,7 +104,7 @@ fn not_kept(kept: &[control::Decision], number: u64) -> DecisionNotFoundError {
     }
 }
 
-fn tell(state: &ControlState, decision: &control::Decision) -> Decision {
+fn decision_for_output(state: &ControlState, decision: &control::Decision) -> Decision {
     let member = state.members.iter().find(|member| member.id == decision.node);
     let node = (decision.node != 0)
         .then(|| member.map_or_else(|| decision.node.to_string(), |member| member.name.clone()));

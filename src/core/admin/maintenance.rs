@@ -78,11 +78,12 @@ pub(super) fn maintenance(view: &ClusterView) -> MaintenanceStatus {
 
 /// Adds the commands that end planned work. A pause that keeps the cluster without a master comes before everything
 /// else.
-pub(super) fn add_advice(view: &ClusterView, given: &mut Vec<Advice>) {
+pub(super) fn add_advice(view: &ClusterView, all_advice: &mut Vec<Advice>) {
     let master = view.mastership().map(|elect| elect.master);
     let blocks = master.is_some() && view.open_master().is_none() && view.raft_leader.is_some();
-    let mut add =
-        |is_urgent: bool, advice| given.insert(if is_urgent { 0 } else { given.len() }, advice);
+    let mut add = |is_urgent: bool, advice| {
+        all_advice.insert(if is_urgent { 0 } else { all_advice.len() }, advice)
+    };
     if view.state.paused {
         add(blocks, Advice::Resume);
     }

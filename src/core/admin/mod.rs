@@ -76,16 +76,19 @@ pub fn data_reply(id: u64, data: &impl serde::Serialize) -> AdminReply {
 
 /// The answer to a request that succeeded. `json` is its data, or empty.
 pub fn done_reply(id: u64, message: String, json: Vec<u8>) -> AdminReply {
-    let outcome = Outcome::Done.into();
-    let json = json.into();
-    AdminReply { id, outcome, message, json, ..AdminReply::default() }
+    AdminReply {
+        id,
+        outcome: Outcome::Done.into(),
+        message,
+        json: json.into(),
+        ..AdminReply::default()
+    }
 }
 
 /// The answer to a request that failed, with the reason and the remedy.
 pub fn refusal(id: u64, message: impl Into<String>) -> AdminReply {
     let outcome = Outcome::Refused.into();
-    let message = message.into();
-    AdminReply { id, outcome, message, ..AdminReply::default() }
+    AdminReply { id, outcome, message: message.into(), ..AdminReply::default() }
 }
 
 /// RFC 3339 in UTC with milliseconds; `None` for 0, which means "never".
@@ -95,6 +98,11 @@ pub fn rfc3339(wall_us: u64) -> Option<String> {
     }
     let nanos = i128::from(wall_us / 1000) * 1_000_000;
     OffsetDateTime::from_unix_timestamp_nanos(nanos).ok()?.format(&Rfc3339).ok()
+}
+
+/// An empty string in a message means that there is none.
+fn non_empty(text: &str) -> Option<String> {
+    (!text.is_empty()).then(|| text.to_owned())
 }
 
 /// Hex digits: 40 for a chain.

@@ -115,6 +115,16 @@ impl Status {
     pub fn own(&self) -> Option<&NodeStatus> {
         self.node(&self.answered_by)
     }
+
+    /// The row of the serving master, if there is one.
+    pub fn master_node(&self) -> Option<&NodeStatus> {
+        self.node(self.master.as_deref()?)
+    }
+
+    /// The number of the current generation; 0 before the first master was elected.
+    pub fn generation_number(&self) -> u64 {
+        self.generation.as_ref().map_or(0, |generation| generation.number)
+    }
 }
 
 /// Whether the cluster takes commits, and whether something is wrong.

@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::certificate::days_left;
+use super::certificate::{EXPIRES_SOON_DAYS, days_left};
 use super::view::ClusterView;
-use crate::types::NodeId;
 
 /// `ctl status` lists this many, and counts the others.
 const LISTED_MAX: usize = 5;
@@ -51,13 +50,10 @@ pub struct ProxyCertificate {
 
 pub(super) fn proxies(view: &ClusterView) -> ProxiesStatus {
     let mut reports = Vec::new();
-    for member in &view.state.members {
-        let its =
-            view.fresh_beat(NodeId(member.id)).into_iter().flat_map(|beat| &beat.report().proxies);
-        reports.extend(
-            its.filter(|proxy| view.state.proxies.contains_key(&proxy.id))
-                .map(|proxy| (proxy, &member.name)),
-        );
+    for (member, beat) in view.fresh_beats() {
+        let reported = beat.report().proxies.iter();
+        let enrolled = reported.filter(|proxy| view.state.proxies.contains_key(&proxy.id));
+        reports.extend(enrolled.map(|proxy| (proxy, &member.name)));
     }
     // The node that a proxy has left may still report it.
     reports.sort_by_key(|(proxy, _)| proxy.incarnation);
@@ -70,20 +66,13 @@ pub(super) fn proxies(view: &ClusterView) -> ProxiesStatus {
                 expires_seconds: proxy.certificate_expires_s,
                 days_left: days_left(expires, (view.now_wall_us / 1_000_000) as i64),
             });
-        (
-            proxy.id,
-            ProxyStatus {
-                name: proxy.name.clone(),
-                node: node.clone(),
-                clients: proxy.clients,
-                certificate,
-            },
-        )
+        let name = proxy.name.clone();
+        (proxy.id, ProxyStatus { name, node: node.clone(), clients: proxy.clients, certificate })
     });
     let mut connected: Vec<_> = BTreeMap::from_iter(newest).into_values().collect();
     connected.sort();
-    let beats = view.state.members.iter().filter_map(|member| view.fresh_beat(NodeId(member.id)));
-    let strays: BTreeSet<_> = beats.flat_map(|beat| &beat.report().stray_proxies).collect();
+    let strays: BTreeSet<_> =
+        view.fresh_beats().flat_map(|(_, beat)| &beat.report().stray_proxies).collect();
     ProxiesStatus {
         silent: view.state.proxies.len() - connected.len(),
         connected,
@@ -110,16 +99,19 @@ impl ProxiesStatus {
         (*self != ProxiesStatus::default()).then_some(text)
     }
 
+    /// The days left of each certificate that expires soon, by its name, which several proxies may share.
+    pub(super) fn expiring_certificates(&self) -> BTreeMap<&String, i64> {
+        let certificates = self.connected.iter().flat_map(|proxy| &proxy.certificate);
+        let expiring = certificates.filter(|certificate| certificate.days_left < EXPIRES_SOON_DAYS);
+        expiring.map(|certificate| (&certificate.name, certificate.days_left)).collect()
+    }
+
     pub(super) fn lines(&self, lists_each: bool) -> String {
         let Some(summary) = self.summary() else { return String::new() };
         let mut out = format!("proxies {summary}\n");
         for proxy in self.connected.iter().take(if lists_each { LISTED_MAX } else { 0 }) {
-            out += &format!(
-                "proxy   {} follows {}, {}\n",
-                proxy.name,
-                proxy.node,
-                clients(proxy.clients)
-            );
+            let clients = clients(proxy.clients);
+            out += &format!("proxy   {} follows {}, {clients}\n", proxy.name, proxy.node);
         }
         if lists_each && self.connected.len() > LISTED_MAX {
             out +=

@@ -120,10 +120,10 @@ pub(crate) fn cut_off_ms(beat_ms: u64) -> u64 {
 }
 
 fn isolation(view: &ClusterView) -> Option<IsolationReason> {
-    if mutant!(CutOffStaysReady) {
+    if !view.state.opened || mutant!(CutOffStaysReady) {
         return None;
     }
-    let master = NodeId(view.mastership().filter(|_| view.state.opened)?.master);
+    let master = NodeId(view.mastership()?.master);
     let limit_ms = cut_off_ms(view.beat_ms);
     let hears = |by, of| silence_ms(view, by, of).is_some_and(|ms| ms < limit_ms);
     if view.own != master && !(hears(view.own, master) && hears(master, view.own)) {
@@ -152,8 +152,8 @@ fn isolation(view: &ClusterView) -> Option<IsolationReason> {
 /// For how long `by` may have heard nothing from `of`. None if `by` was never heard itself.
 fn silence_ms(view: &ClusterView, by: NodeId, of: NodeId) -> Option<u64> {
     let heard = view.heard.get(&by)?;
-    let told = heard.beat.views.iter().find(|peer| peer.node == of.0);
-    Some(heard.age_ms.saturating_add(told.map_or(0, |peer| peer.silent_ms)))
+    let peer_view = heard.beat.views.iter().find(|peer| peer.node == of.0);
+    Some(heard.age_ms.saturating_add(peer_view.map_or(0, |peer| peer.silent_ms)))
 }
 
 impl ReadinessFailure {

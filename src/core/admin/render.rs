@@ -28,7 +28,7 @@ pub fn plain_table() -> Table {
 }
 
 /// The output of `ctl generations`; ends in a newline.
-pub fn generations(told: &GenerationListing) -> String {
+pub fn generations(listing: &GenerationListing) -> String {
     let mut table = plain_table();
     table.set_header([
         "node",
@@ -39,7 +39,7 @@ pub fn generations(told: &GenerationListing) -> String {
         "size",
         "why it is kept",
     ]);
-    for node in &told.nodes {
+    for node in &listing.nodes {
         let mut name =
             if node.answering { node.name.clone() } else { format!("{} (silent)", node.name) };
         for kept in &node.generations {
@@ -59,7 +59,7 @@ pub fn generations(told: &GenerationListing) -> String {
         }
     }
     let mut out = format!("{table}\n");
-    for node in &told.nodes {
+    for node in &listing.nodes {
         for file in &node.released {
             out.push_str(&format!(
                 "{} was short of disk space at {}, and removed generation {} ({}). It was kept {}.\n",
@@ -71,11 +71,11 @@ pub fn generations(told: &GenerationListing) -> String {
             ));
         }
     }
-    if !told.held_back_by.is_empty() {
+    if !listing.held_back_by.is_empty() {
         out.push_str(&format!(
             "{} does not have the current generation yet: until then the other nodes keep what it may need, up to \
              keep.bytes\n",
-            told.held_back_by.join(" and ")
+            listing.held_back_by.join(" and ")
         ));
     }
     out

@@ -75,12 +75,10 @@ pub(super) fn verdict(view: &ClusterView) -> Verdict {
 pub(super) fn shortfalls(view: &ClusterView) -> Vec<DegradedReason> {
     let mut found = space_shortfalls(view);
     for node in view.voters() {
-        match lag_of(view, node) {
-            _ if !view.in_step(node) => found.push(DegradedReason::NotInStep(node)),
-            Some((transactions, bytes)) => {
-                found.push(DegradedReason::Behind { node, transactions, bytes });
-            }
-            None => {}
+        if !view.in_step(node) {
+            found.push(DegradedReason::NotInStep(node));
+        } else if let Some((transactions, bytes)) = lag_of(view, node) {
+            found.push(DegradedReason::Behind { node, transactions, bytes });
         }
     }
     // Members that are to vote, and do not yet.
@@ -100,9 +98,8 @@ pub(super) fn shortfalls(view: &ClusterView) -> Vec<DegradedReason> {
     }
     let witnesses = view.raft_voters().into_iter().filter(|id| view.is_witness(*id));
     found.extend(witnesses.filter(|id| !view.in_step(*id)).map(DegradedReason::NotInStep));
-    let members = view.state.members.iter().map(|member| NodeId(member.id));
-    let told = members.filter_map(|node| Some((node, view.fresh_beat(node)?)));
-    for (node, beat) in told {
+    for (member, beat) in view.fresh_beats() {
+        let node = NodeId(member.id);
         let blocks: u64 = beat.rot.iter().flat_map(|rot| &rot.bad).map(|bad| bad.blocks).sum();
         if blocks > 0 {
             found.push(DegradedReason::Damaged { node, blocks });
@@ -303,9 +300,8 @@ fn candidate(
 /// With `majority` and `all`, every possible winner has all acknowledged transactions. With `local` the master
 /// acknowledges transactions that it alone has. They stay at risk after the setting is changed back.
 fn at_risk(view: &ClusterView, master: Option<NodeId>, winner: Option<&CandidateRank>) -> u64 {
-    let (Some(master), Some(winner)) = (master.and_then(|id| view.beat(id)), winner) else {
-        return 0;
-    };
+    let Some(master) = master.and_then(|id| view.beat(id)) else { return 0 };
+    let Some(winner) = winner else { return 0 };
     let acknowledged = match view.durability() {
         Durability::Local => tip(master).seq.max(master.acknowledged_seq),
         _ if master.acknowledged_seq > master.committed_seq => master.acknowledged_seq,

@@ -1,8 +1,8 @@
 //! The status of the cluster as one node sees it: a pure function of what that node knows.
 
 use packmaster_proto::control::{
-    Beat, DamageContent, Disbelief, FilesReport, GenerationRecord, Member, PackState,
-    QuarantineCause, RebaseMethod, RebaseProgress, Rebases, Rot,
+    Beat, DamageContent, FilesReport, GenerationRecord, Member, PackState, QuarantineCause,
+    RebaseMethod, RebaseProgress, Rebases, Rot, Scrubbing,
 };
 
 use super::lag::{lag, position, tip};
@@ -14,10 +14,11 @@ use super::model::{
     VerifiedPosition,
 };
 use super::safety::{self, fit};
-use super::view::{ClusterView, LastBeat};
+use super::view::ClusterView;
 use super::words::{NodeRole, oddity_name};
 use super::{
-    advice, certificate, durability, generations, hex, maintenance, problems, rfc3339, summary,
+    advice, certificate, durability, generations, hex, maintenance, non_empty, problems, rfc3339,
+    summary,
 };
 use crate::control::Role;
 use crate::policy::disk_space;
@@ -45,7 +46,7 @@ pub fn status(view: &ClusterView) -> Status {
         paused: state.paused,
         maintenance: maintenance::maintenance(view),
         pack: state.pack.as_ref().map(|pack| pack_status(view, pack)),
-        pack_again: Some(state.pack_again.clone()).filter(|who| !who.is_empty()),
+        pack_again: non_empty(&state.pack_again),
         promote: promote(view),
         if_master_died: safety::if_master_died(view),
         proxies: super::proxies::proxies(view),
@@ -78,13 +79,13 @@ pub fn status(view: &ClusterView) -> Status {
 }
 
 fn promote(view: &ClusterView) -> Option<PromoteStatus> {
-    let told = view.fresh_beat(view.raft_leader?)?.report().promote.as_ref()?;
+    let report = view.fresh_beat(view.raft_leader?)?.report().promote.as_ref()?;
     Some(PromoteStatus {
-        id: told.id,
-        node: view.name(NodeId(told.target)),
-        asked_by: told.asked_by.clone(),
-        lacks_bytes: told.lacks_bytes,
-        called_off: Some(told.called_off.clone()).filter(|why| !why.is_empty()),
+        id: report.id,
+        node: view.name(NodeId(report.target)),
+        asked_by: report.asked_by.clone(),
+        lacks_bytes: report.lacks_bytes,
+        called_off: non_empty(&report.called_off),
     })
 }
 
@@ -108,9 +109,8 @@ fn generation(record: &GenerationRecord) -> GenerationStatus {
 
 fn node(view: &ClusterView, member: &Member) -> NodeStatus {
     let id = NodeId(member.id);
-    let last_known = Beat::default();
-    let beat = view.beat(id).unwrap_or(&last_known);
-    let position = position(beat);
+    let empty_beat = Beat::default();
+    let beat = view.beat(id).unwrap_or(&empty_beat);
     let tip = tip(beat);
     let answering = view.fresh_beat(id).is_some();
     let fit = fit(view, member).and_then(|_| undrained(id, &member.name, view.state.maintenance()));
@@ -120,7 +120,7 @@ fn node(view: &ClusterView, member: &Member) -> NodeStatus {
         role: role(view, member),
         state: state(view, id),
         epoch: beat.promised,
-        generation: position.generation,
+        generation: position(beat).generation,
         seq: tip.seq,
         offset: tip.offset,
         chain: hex(&tip.chain),
@@ -129,11 +129,7 @@ fn node(view: &ClusterView, member: &Member) -> NodeStatus {
         committed_seq: beat.committed_seq,
         lag: if view.is_witness(id) { Default::default() } else { lag(view, id, beat) },
         verified: verified(view, beat),
-        scrub: beat.report().scrub.as_ref().map(|scrub| ScrubStatus {
-            running: scrub.running,
-            percent: f64::from(scrub.permille) / 10.0,
-            found: Some(scrub.found.clone()).filter(|found| !found.is_empty()),
-        }),
+        scrub: beat.report().scrub.as_ref().map(scrub_status),
         eligible: fit.is_ok(),
         why_not: fit.err().map(|why| why.to_string()),
         raft: raft(view, id).to_owned(),
@@ -141,12 +137,7 @@ fn node(view: &ClusterView, member: &Member) -> NodeStatus {
         commit_latency_ms: latency.map(|(latency, _)| latency.mean_us as f64 / 1000.0),
         commit_latency_age_ms: latency
             .map(|(latency, heard)| latency.age_ms.saturating_add(heard.age_ms)),
-        disk: DiskStatus {
-            file_bytes: beat.file_bytes,
-            free_bytes: beat.free_bytes,
-            garbage_bytes: beat.garbage_bytes,
-            pack_needs_bytes: disk_space::for_pack_of(beat),
-        },
+        disk: disk_status(beat),
         seen_ms_ago: view.heard.get(&id).map(|heard| heard.age_ms),
         version: beat.report().version.clone(),
         formats: formats(beat),
@@ -184,12 +175,23 @@ fn node(view: &ClusterView, member: &Member) -> NodeStatus {
     }
 }
 
+fn scrub_status(scrub: &Scrubbing) -> ScrubStatus {
+    let percent = f64::from(scrub.permille) / 10.0;
+    ScrubStatus { running: scrub.running, percent, found: non_empty(&scrub.found) }
+}
+
+fn disk_status(beat: &Beat) -> DiskStatus {
+    let Beat { file_bytes, free_bytes, garbage_bytes, .. } = *beat;
+    let pack_needs_bytes = disk_space::for_pack_of(beat);
+    DiskStatus { file_bytes, free_bytes, garbage_bytes, pack_needs_bytes }
+}
+
 fn formats(beat: &Beat) -> Option<SupportedVersions> {
-    let told = beat.report().process.as_ref()?.formats?;
+    let report = beat.report().process.as_ref()?.formats?;
     Some(SupportedVersions {
-        protocol_oldest: told.protocol_oldest,
-        protocol_newest: told.protocol_newest,
-        directory: told.directory,
+        protocol_oldest: report.protocol_oldest,
+        protocol_newest: report.protocol_newest,
+        directory: report.directory,
     })
 }
 
@@ -242,44 +244,44 @@ fn odd_build(view: &ClusterView, member: &Member) -> Option<String> {
 }
 
 fn disbelieved(view: &ClusterView, id: NodeId) -> Vec<NodeAnomalyStatus> {
-    let told = |by: NodeId, age_ms: u64, oddity: &Disbelief| NodeAnomalyStatus {
-        seen_by: view.name(by),
-        kind: oddity_name(oddity.kind()).to_owned(),
-        what: oddity.what.clone(),
-        seconds_ago: oddity.age_ms.saturating_add(age_ms) as f64 / 1000.0,
-        times: oddity.times,
-    };
-    let seen = |(by, heard): (&NodeId, &LastBeat)| {
-        let of_it = heard.beat.report().disbeliefs.iter().filter(|oddity| oddity.node == id.0);
-        of_it.map(|oddity| told(*by, heard.age_ms, oddity)).collect::<Vec<_>>()
-    };
-    view.heard.iter().flat_map(seen).collect()
+    let mut anomalies = Vec::new();
+    for (by, heard) in &view.heard {
+        let reports = heard.beat.report().disbeliefs.iter().filter(|oddity| oddity.node == id.0);
+        anomalies.extend(reports.map(|oddity| NodeAnomalyStatus {
+            seen_by: view.name(*by),
+            kind: oddity_name(oddity.kind()).to_owned(),
+            what: oddity.what.clone(),
+            seconds_ago: oddity.age_ms.saturating_add(heard.age_ms) as f64 / 1000.0,
+            times: oddity.times,
+        }));
+    }
+    anomalies
 }
 
-fn rebases(told: &Rebases) -> RebaseStatus {
+fn rebases(report: &Rebases) -> RebaseStatus {
     let method = |method: RebaseMethod| {
-        let tally = told.methods.iter().find(|tally| tally.method() == method);
+        let tally = report.methods.iter().find(|tally| tally.method() == method);
         tally.map_or(RebaseMethodStatus::default(), |tally| RebaseMethodStatus {
             finished: tally.finished,
             wire_bytes: tally.wire_bytes,
         })
     };
     let last = LastRebase {
-        method: method_name(told.last()).to_owned(),
-        rung: method_name(told.last()).to_owned(),
-        generation: told.last_generation,
-        wire_bytes: told.last_bytes,
-        seconds: told.last_ms as f64 / 1000.0,
+        method: method_name(report.last()).to_owned(),
+        rung: method_name(report.last()).to_owned(),
+        generation: report.last_generation,
+        wire_bytes: report.last_bytes,
+        seconds: report.last_ms as f64 / 1000.0,
     };
     RebaseStatus {
         local: method(RebaseMethod::Local),
         tail: method(RebaseMethod::Tail),
         base: method(RebaseMethod::Base),
-        reused_bytes: told.reused_bytes,
-        refused_bytes: told.refused_bytes,
-        given_bytes: told.given_bytes,
-        last: Some(last).filter(|_| told.last() != RebaseMethod::NoMethod),
-        now: told.now.as_ref().map(rebase_now),
+        reused_bytes: report.reused_bytes,
+        refused_bytes: report.refused_bytes,
+        given_bytes: report.given_bytes,
+        last: (report.last() != RebaseMethod::NoMethod).then_some(last),
+        now: report.now.as_ref().map(rebase_now),
     }
 }
 
@@ -408,12 +410,12 @@ fn pack_status(view: &ClusterView, pack: &PackState) -> PackStatus {
     let is_switching =
         view.state.fencing.as_ref().is_some_and(|fence| fence.pack == pack.id && pack.id != 0);
     let master_ready = master.is_some_and(|master| pack.ready.contains(&master));
-    let phase = match (&pack.seal, pack.base_hash.is_empty()) {
-        (None, _) => "mark",
-        (Some(_), _) if is_switching => "switch",
-        (Some(_), true) => "build",
-        (Some(_), false) if pack.ready.len() < view.majority() || !master_ready => "build",
-        (Some(_), false) => "switch",
+    let is_built =
+        !pack.base_hash.is_empty() && pack.ready.len() >= view.majority() && master_ready;
+    let phase = match pack.seal {
+        None => "mark",
+        Some(_) if is_switching || is_built => "switch",
+        Some(_) => "build",
     };
     let seal = pack.seal.as_ref();
     PackStatus {
@@ -433,24 +435,23 @@ fn pack_status(view: &ClusterView, pack: &PackState) -> PackStatus {
 fn pack_node(view: &ClusterView, pack: &PackState, member: &Member) -> NodePackProgress {
     let id = NodeId(member.id);
     let beat = view.fresh_beat(id);
-    let said = beat.and_then(|beat| beat.pack.as_ref());
-    let said = said.filter(|progress| progress.pack == pack.id);
-    let (phase, permille) = match said {
+    let report = beat.and_then(|beat| beat.pack.as_ref()).filter(|report| report.pack == pack.id);
+    let (phase, permille) = match report {
         _ if pack.ready.contains(&member.id) => ("ready", 1000),
         Some(progress) => (progress.phase.as_str(), progress.permille),
         None if beat.is_none() => ("unknown", 0),
         None => ("waiting", 0),
     };
-    let percent = f64::from(permille.min(1000)) / 10.0;
     // A node that is ready only follows, and has no progress to show.
-    let said = said.filter(|_| phase != "ready");
-    let (done, total) = said.map_or((0, 0), |progress| (progress.done_bytes, progress.total_bytes));
-    let bytes_per_s = said.map_or(0, |progress| progress.bytes_per_s);
+    let report = if phase == "ready" { None } else { report };
+    let (done, total) =
+        report.map_or((0, 0), |progress| (progress.done_bytes, progress.total_bytes));
+    let bytes_per_s = report.map_or(0, |progress| progress.bytes_per_s);
     let left = total.saturating_sub(done);
     NodePackProgress {
         name: member.name.clone(),
         phase: phase.to_owned(),
-        percent,
+        percent: f64::from(permille.min(1000)) / 10.0,
         done_bytes: done,
         total_bytes: (total != 0).then_some(total),
         bytes_per_s,
@@ -459,11 +460,6 @@ fn pack_node(view: &ClusterView, pack: &PackState, member: &Member) -> NodePackP
             tenths as f64 / 10.0
         }),
     }
-}
-
-/// An empty string in a message means that there is none.
-fn non_empty(text: &str) -> Option<String> {
-    (!text.is_empty()).then(|| text.to_owned())
 }
 
 #[cfg(test)]

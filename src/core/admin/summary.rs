@@ -52,8 +52,10 @@ fn stalled_links(view: &ClusterView) -> Option<String> {
 
 /// A sentence for the case that the master is stalled, and stays master although another node could take over.
 fn postponed_election(view: &ClusterView, status: &Status) -> Option<String> {
-    let master =
-        view.open_master().filter(|_| view.is_master_stalled() && !view.is_failover_paused())?;
+    let master = view.open_master()?;
+    if !view.is_master_stalled() || view.is_failover_paused() {
+        return None;
+    }
     let others = Vec::from_iter(view.voters().into_iter().filter(|id| *id != master));
     let can_work = |node: &&NodeStatus| {
         node.eligible
@@ -225,8 +227,8 @@ pub(super) fn is_alone(status: &Status) -> bool {
 
 /// What an acknowledgement means at present, and how many more failures the cluster survives.
 fn what_holds(status: &Status) -> String {
-    let worth = match status.durability.as_str() {
-        "local" => {
+    let safety = match Durability::from_name(&status.durability) {
+        Some(Durability::Local) => {
             let now = &status.durability_now;
             let risk = status.if_master_died.transactions_at_risk.max(now.only_on_master);
             let oldest = match now.only_on_master {
@@ -244,7 +246,7 @@ fn what_holds(status: &Status) -> String {
         }
         _ if status.nodes.len() == 1 || is_alone(status) => "There is no second copy: only the master has all \
             data.".to_owned(),
-        "all" => SAFE_ON_ALL.to_owned(),
+        Some(Durability::All) => SAFE_ON_ALL.to_owned(),
         _ => SAFE_ON_MAJORITY.to_owned(),
     };
     let more = match status.survives_failures {
@@ -258,7 +260,7 @@ fn what_holds(status: &Status) -> String {
         1 => "The cluster survives one more failure.".to_owned(),
         n => format!("The cluster survives {n} more failures."),
     };
-    format!("{worth} {more}")
+    format!("{safety} {more}")
 }
 
 /// There are two voters, both work, and no other member has a vote or is on its way to one.
@@ -316,13 +318,15 @@ fn unavailable(view: &ClusterView, status: &Status) -> String {
              {remedy}, or continue with a majority: packmaster ctl config set durability majority."
         );
     }
+    unavailable_without_quorum(view, status)
+}
+
+/// The summary of a cluster that has no serving master, or whose master has no majority.
+fn unavailable_without_quorum(view: &ClusterView, status: &Status) -> String {
     let state = &view.state;
-    let why = match (&state.fencing, view.mastership()) {
-        (Some(fence), _) => {
-            format!(
-                "the election for epoch {} has begun, and no master is elected yet",
-                fence.epoch
-            )
+    let why = match (state.fencing.as_ref().map(|fence| fence.epoch), view.mastership()) {
+        (Some(epoch), _) => {
+            format!("the election for epoch {epoch} has begun, and no master is elected yet")
         }
         (None, None) => why_no_first_election(status),
         (None, Some(elect)) => of_master(view, NodeId(elect.master)),
@@ -338,22 +342,21 @@ fn unavailable(view: &ClusterView, status: &Status) -> String {
     };
     let answering = status.nodes.iter().filter(|node| node.answering).count();
     let all = status.nodes.len();
-    let safe = match status.durability.as_str() {
+    let is_local = status.has_durability(Durability::Local);
+    let safe = if blocked.is_some() {
         // No known file has all data.
-        _ if blocked.is_some() => {
-            "No data is discarded: a node is elected master only when it has everything"
-        }
-        "local" => "Durability is local: commits that only a failed master had would be lost",
-        _ if view.voters().len() == 1 && all > 1 => {
-            "There is no second copy: only the last master has all data"
-        }
-        _ => "No acknowledged commit is lost: a majority has them all",
+        "No data is discarded: a node is elected master only when it has everything"
+    } else if is_local {
+        "Durability is local: commits that only a failed master had would be lost"
+    } else if view.voters().len() == 1 && all > 1 {
+        "There is no second copy: only the last master has all data"
+    } else {
+        "No acknowledged commit is lost: a majority has them all"
     };
-    let waits = match status.durability.as_str() {
-        "local" if view.open_master().is_some() => {
-            "new reads wait, and commits are only on the master"
-        }
-        _ => "commits wait",
+    let waits = if is_local && view.open_master().is_some() {
+        "new reads wait, and commits are only on the master"
+    } else {
+        "commits wait"
     };
     let mut line = format!(
         "Unavailable, {waits}: {why}. {} hears from {answering} of the {all} nodes, counting itself. {safe}.",

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use packmaster_proto::control::{Beat, CertificateReport, ControlState, Elect, Imported, Member};
+use packmaster_proto::control::{
+    Beat, CertificateReport, ControlState, Disbelief, Elect, Imported, Member, OddityKind,
+};
 
 use super::model::NodeAnomalyStatus;
 use super::sentences;
@@ -13,7 +15,6 @@ use crate::policy::links::MemberConnectivity;
 use crate::policy::{eligible, patience, quorums};
 use crate::replication::quorum::Durability;
 use crate::types::{Chain, Generation, NodeId};
-use packmaster_proto::control::{Disbelief, OddityKind};
 
 /// Everything that a status is made of: plain data, filled in by the core.
 #[derive(Clone, Debug, Default)]
@@ -143,10 +144,8 @@ impl ClusterView {
 
     /// The members that report a slow disk, and how many milliseconds an append waits for it.
     pub(super) fn slow_disks(&self) -> impl Iterator<Item = (&Member, u64)> {
-        self.state.members.iter().filter_map(|member| {
-            let ms = self.fresh_beat(NodeId(member.id))?.report().slow_disk_ms;
-            (ms > 0).then_some((member, ms))
-        })
+        let delays = self.fresh_beats().map(|(member, beat)| (member, beat.report().slow_disk_ms));
+        delays.filter(|(_, ms)| *ms > 0)
     }
 
     /// The offset of a block that is damaged in the current files of all nodes, as they last reported.
@@ -238,12 +237,8 @@ impl ClusterView {
                 elect.voters.iter().copied().map(NodeId).collect()
             }
             _ => {
-                let voters = self
-                    .state
-                    .members
-                    .iter()
-                    .filter(|member| Role::of(member) == Some(Role::Voter));
-                voters.map(|member| NodeId(member.id)).collect()
+                let is_voter = |member: &&Member| Role::of(member) == Some(Role::Voter);
+                self.state.members.iter().filter(is_voter).map(|member| NodeId(member.id)).collect()
             }
         }
     }
@@ -292,24 +287,23 @@ impl ClusterView {
 
     /// Whether failover is paused, for the whole cluster or for the node that is master.
     pub(super) fn is_failover_paused(&self) -> bool {
-        self.state.paused
-            || self
-                .mastership()
-                .is_some_and(|elect| self.state.maintenance().is_paused(NodeId(elect.master)))
+        let master = self.mastership().map(|elect| NodeId(elect.master));
+        self.state.paused || master.is_some_and(|id| self.state.maintenance().is_paused(id))
     }
 
     /// The newest election, unless a newer epoch is fenced.
     pub fn mastership(&self) -> Option<&Elect> {
-        self.state.mastership.as_ref().filter(|_| self.state.fencing.is_none())
+        if self.state.fencing.is_none() { self.state.mastership.as_ref() } else { None }
     }
 
     /// The master that takes commits, as far as this node knows: the replicated state records that it has started
     /// serving, and its latest heartbeat confirms that it still serves.
     pub fn open_master(&self) -> Option<NodeId> {
-        let elect = self.mastership().filter(|_| self.state.opened)?;
+        let elect = self.mastership()?;
         let master = NodeId(elect.master);
         let beat = self.fresh_beat(master)?;
-        (beat.open && beat.boot == elect.boot && beat.quarantined.is_none()).then_some(master)
+        let is_serving = beat.open && beat.boot == elect.boot && beat.quarantined.is_none();
+        (self.state.opened && is_serving).then_some(master)
     }
 
     /// Whether the node is in sync: it is the serving master, a witness, or a slave that follows the master. It must
@@ -321,12 +315,10 @@ impl ClusterView {
     pub fn in_step(&self, id: NodeId) -> bool {
         let open = self.open_master();
         self.fresh_beat(id).is_some_and(|beat| {
-            let clean = beat.quarantined.is_none()
+            beat.quarantined.is_none()
                 && commit_space::works_apart_from_space(beat)
-                && beat.takes_part;
-            let present = beat.promised == self.state.epoch;
-            clean
-                && present
+                && beat.takes_part
+                && beat.promised == self.state.epoch
                 && self.stalled_from_master(id).is_none()
                 && open.is_some()
                 && (open == Some(id) || beat.in_step || self.is_witness(id))

@@ -13,45 +13,47 @@ use crate::admin::view::ClusterView;
 use crate::types::NodeId;
 
 /// Replaces the advice that assumes certificates issued by hand, and adds what only a cluster with its own CA needs.
-pub(super) fn add_advice(view: &ClusterView, status: &Status, given: &mut Vec<Advice>) {
+pub(super) fn add_advice(view: &ClusterView, status: &Status, all_advice: &mut Vec<Advice>) {
     let Some(authority) = &status.authority else { return };
-    *given = given.drain(..).filter_map(|advice| adapted(view, status, advice)).collect();
-    given.dedup();
+    *all_advice = all_advice.drain(..).filter_map(|advice| adapted(view, status, advice)).collect();
+    all_advice.dedup();
     let has_key = running_holders(status).next().is_some();
-    given.extend(inaccessible_copies(view, status, authority));
+    all_advice.extend(inaccessible_copies(view, status, authority));
     if differing_clocks(view).next().is_some() {
-        return put_clocks_first(view, given);
+        return put_clocks_first(view, all_advice);
     }
     if authority.changing && has_key {
         let nodes = status.nodes.iter().filter(|node| is_left_behind(status, authority, node));
         // A node that runs on a new disk has been invited already.
         let nodes = nodes.filter(|node| !view.other_disks.contains_key(&NodeId(node.id)));
         let left = Vec::from_iter(nodes.filter_map(|node| at(view, node)));
-        given.retain(|advice| !matches!(advice, Advice::InviteAgain { .. }));
+        all_advice.retain(|advice| !matches!(advice, Advice::InviteAgain { .. }));
         let why = "is from the CA that was replaced. If the node is gone for good, remove it instead. If the other \
             nodes work without this host, run `packmaster invite` on one of them for this host instead";
-        given.splice(..0, left.into_iter().map(|at| Advice::InviteAgain { at, why: why.into() }));
+        all_advice
+            .splice(..0, left.into_iter().map(|at| Advice::InviteAgain { at, why: why.into() }));
     } else if has_key {
-        given.extend(second_copy(view, status, authority));
+        all_advice.extend(second_copy(view, status, authority));
     } else if !authority.inaccessible.is_empty() {
-        given.retain(|advice| !matches!(advice, Advice::ReplaceAuthority { .. }));
+        all_advice.retain(|advice| !matches!(advice, Advice::ReplaceAuthority { .. }));
     } else if let Some(own) = status.own().filter(|own| has_expired(own))
         && !is_time_confirmed(view, status)
     {
         let otherwise = "start the member that has the CA key, which renews the certificate. If that key is lost, see \
             \"The CA key is lost\" in guides/security.md";
-        given.splice(..0, at(view, own).map(|at| check_date(view, at, "has expired", otherwise)));
+        all_advice
+            .splice(..0, at(view, own).map(|at| check_date(view, at, "has expired", otherwise)));
     } else if status.own().is_some_and(has_expired) {
         let why = format!(
             "the certificate of {} has expired, and no running member has the CA key. Start the member that has \
              the key. Only if the key is lost, run this on one host",
             status.answered_by
         );
-        given.retain(|advice| !matches!(advice, Advice::ReplaceAuthority { .. }));
-        given.push(Advice::ReplaceAuthority { why });
+        all_advice.retain(|advice| !matches!(advice, Advice::ReplaceAuthority { .. }));
+        all_advice.push(Advice::ReplaceAuthority { why });
     } else if authority.not_trusting.is_empty() && status.nodes.iter().all(|node| node.answering) {
         let why = "no member has the CA key, which issues and renews certificates".to_owned();
-        given.push(Advice::ReplaceAuthority { why });
+        all_advice.push(Advice::ReplaceAuthority { why });
     }
 }
 
@@ -148,10 +150,10 @@ fn inaccessible_copies(
 
 /// Members run, but cannot connect because their clocks differ. Names the clocks that differ from most, and drops the
 /// advice that takes those members or their certificates for lost.
-fn put_clocks_first(view: &ClusterView, given: &mut Vec<Advice>) {
+fn put_clocks_first(view: &ClusterView, all_advice: &mut Vec<Advice>) {
     let read = Vec::from_iter(clock_readings(view).map(|reading| (reading.ahead_s, reading.node)));
     let is_read = |at: &NodeLocation| read.iter().any(|(_, id)| view.name(NodeId(*id)) == at.name);
-    given.retain(|advice| match advice {
+    all_advice.retain(|advice| match advice {
         Advice::Start { at } | Advice::AskIt { at } => !is_read(at),
         Advice::InviteAgain { .. }
         | Advice::ReplaceAuthority { .. }
@@ -170,7 +172,7 @@ fn put_clocks_first(view: &ClusterView, given: &mut Vec<Advice>) {
         let at = NodeLocation::new(view, view.member(NodeId(id))?);
         (ahead_s.unsigned_abs() > CLOCKS_APART_S_MIN).then_some(Advice::CheckClock { at, ahead_s })
     });
-    given.splice(..0, wrong);
+    all_advice.splice(..0, wrong);
 }
 
 /// Whether another member's clock agrees with the time by which the answering node judges certificates.

@@ -183,11 +183,8 @@ fn node_command(process: &Process) -> String {
 
 /// The node's `--set` options, with secrets left out: viewers read the advice, and nodes of 0.2.0 report all values.
 fn overrides(process: &Process) -> String {
-    process
-        .overrides
-        .iter()
-        .map(|given| format!(" --set {}", quoted(&public_override(given))))
-        .collect()
+    let option = |given: &String| format!(" --set {}", quoted(&public_override(given)));
+    process.overrides.iter().map(option).collect()
 }
 
 /// The command that creates a new cluster from a stopped node's present file, and keeps the node's old directory.

@@ -13,17 +13,16 @@ use crate::types::NodeId;
 
 /// Whether `ctl rescue` has created a new cluster from the one that the answering node knows.
 pub fn has_successor(view: &ClusterView) -> bool {
-    let mut beats =
-        view.state.members.iter().filter_map(|member| view.fresh_beat(NodeId(member.id)));
-    beats.any(|beat| is_successor(&beat.rescues, &view.state.rescues) && beat.raft_leader != 0)
+    view.fresh_beats()
+        .any(|(_, beat)| is_successor(&beat.rescues, &view.state.rescues) && beat.raft_leader != 0)
 }
 
 /// Whether no node that answers shows a sign of an earlier cluster.
 pub(super) fn is_first_start(view: &ClusterView) -> bool {
-    let mut beats =
-        view.state.members.iter().filter_map(|member| view.fresh_beat(NodeId(member.id)));
     view.state.epoch == 0
-        && beats.all(|beat| beat.promised == 0 && (beat.raft_blank || !beat.rejoins))
+        && view
+            .fresh_beats()
+            .all(|(_, beat)| beat.promised == 0 && (beat.raft_blank || !beat.rejoins))
 }
 
 /// Whether a majority can elect a Raft leader without this member, which has lost its votes or promises.
@@ -73,10 +72,8 @@ pub(super) fn rescue(view: &ClusterView) -> Option<Advice> {
         Some(_) => quorums::survives(raft, data, view.has_witness()).is_none(),
         // There was a cluster, but no Raft log remembers it.
         None => {
-            view.raft_leader.is_none()
-                && view
-                    .beat(view.own)
-                    .is_some_and(|heartbeat| heartbeat.rejoins && !heartbeat.raft_blank)
+            let has_lost_log = |beat: &Beat| beat.rejoins && !beat.raft_blank;
+            view.raft_leader.is_none() && view.beat(view.own).is_some_and(has_lost_log)
         }
     };
     let peer = view.member(view.own)?.peer.clone();

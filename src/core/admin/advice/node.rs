@@ -13,55 +13,36 @@ use crate::types::{NodeId, bytes_text};
 
 /// The most urgent advice for this node.
 pub(super) fn for_node(view: &ClusterView, member: &Member, node: &NodeStatus) -> Option<Advice> {
+    let id = NodeId(member.id);
     let at = NodeLocation::new(view, member);
     if let Some(why) = node.stopped.clone() {
         return Some(Advice::FreeSpaceToStart { at, why });
     }
-    if view.believe_to_be_alone.contains(&NodeId(member.id)) {
+    if view.believe_to_be_alone.contains(&id) {
         let why = "has a data directory that knows nothing of the other nodes, and cannot recover by itself. Stop the \
             node. If its disk is not mounted, mount it. Otherwise move the directory away. Then start the node, and \
             run `packmaster ctl status` again";
         return Some(Advice::LookAtDirectory { at, why: why.to_owned() });
     }
-    match view.other_disks.get(&NodeId(member.id)) {
+    match view.other_disks.get(&id) {
         // Without a Raft leader, or without another copy of the data, the command would be refused.
-        Some(true) if view.raft_leader.is_none() || view.voters() == [NodeId(member.id)] => {
+        Some(true) if view.raft_leader.is_none() || view.voters() == [id] => {
             return None;
         }
         Some(true) => return Some(Advice::ReplaceDisk { at }),
         Some(false) => return Some(Advice::Watch { at }),
         None => {}
     }
-    if view.is_starting(NodeId(member.id)) {
+    if view.is_starting(id) {
         return Some(Advice::AskHowFar { at });
     }
-    if view.has_other_database_at(NodeId(member.id)) {
+    if view.has_other_database_at(id) {
         return Some(lost::other_database(at));
     }
     if !node.answering {
-        // The other nodes refuse a node whose certificate has expired.
-        if let Some(expired) =
-            node.certificate.as_ref().filter(|certificate| certificate.days_left < 0)
-        {
-            return Some(certificate_advice(at, expired));
-        }
-        if let Some(peer) = view.moved.get(&NodeId(member.id)).cloned() {
-            return Some(Advice::SetAddress { at, peer });
-        }
-        let refused = view.refused.iter().any(|id| view.name(*id) == node.name);
-        let odd = node.disbelieved.iter().find(|oddity| oddity.is(OddityKind::TurnsAway));
-        if let Some(oddity) = odd.filter(|_| !refused && at.process.is_some()) {
-            let why = format!("{} cannot connect to it: {}", oddity.seen_by, oddity.what);
-            return Some(Advice::CheckConfiguration { at, why });
-        }
-        return Some(match at.process {
-            None => Advice::AskIt { at },
-            Some(_) if refused => Advice::Start { at },
-            Some(_) if signs::is_only_cut_off(view, NodeId(member.id)) => Advice::AskIt { at },
-            Some(_) => Advice::Restart { at },
-        });
+        return Some(for_silent_node(view, node, at));
     }
-    let beat = view.beat(NodeId(member.id));
+    let beat = view.beat(id);
     if let Some(quarantine) = beat.and_then(|beat| beat.quarantined.as_ref()) {
         return Some(match quarantine.cause() {
             QuarantineCause::Recovering => return lost::recovering(view, member),
@@ -74,21 +55,52 @@ pub(super) fn for_node(view: &ClusterView, member: &Member, node: &NodeStatus) -
             }
         });
     }
-    let is_strange = member.id == view.own.0 && view.own_disk_is_strange;
-    if beat.is_some_and(|beat| beat.rejoins) && (is_strange || has_successor(view)) {
-        return Some(Advice::ReplaceDisk { at });
+    if !beat.is_some_and(|beat| beat.rejoins) {
+        return for_disk_or_certificate(view, member, node, at);
     }
-    if beat.is_some_and(|beat| beat.rejoins) {
-        // It has lost nothing, and only waits for the others.
-        if is_first_start(view) {
-            return None;
-        }
-        return Some(if others_suffice(view, member) {
-            Advice::Watch { at }
-        } else {
-            Advice::PutDirectoryBack { at }
-        });
+    if (id == view.own && view.own_disk_is_strange) || has_successor(view) {
+        Some(Advice::ReplaceDisk { at })
+    } else if is_first_start(view) {
+        // The node has lost nothing, and only waits for the others.
+        None
+    } else if others_suffice(view, member) {
+        Some(Advice::Watch { at })
+    } else {
+        Some(Advice::PutDirectoryBack { at })
     }
+}
+
+fn for_silent_node(view: &ClusterView, node: &NodeStatus, at: NodeLocation) -> Advice {
+    // The other nodes refuse a node whose certificate has expired.
+    if let Some(certificate) = &node.certificate
+        && certificate.days_left < 0
+    {
+        return certificate_advice(at, certificate);
+    }
+    if let Some(peer) = view.moved.get(&NodeId(node.id)).cloned() {
+        return Advice::SetAddress { at, peer };
+    }
+    if at.process.is_none() {
+        Advice::AskIt { at }
+    } else if view.refused.iter().any(|id| view.name(*id) == node.name) {
+        Advice::Start { at }
+    } else if let Some(report) = node.disbelieved.iter().find(|odd| odd.is(OddityKind::TurnsAway)) {
+        let why = format!("{} cannot connect to it: {}", report.seen_by, report.what);
+        Advice::CheckConfiguration { at, why }
+    } else if signs::is_only_cut_off(view, NodeId(node.id)) {
+        Advice::AskIt { at }
+    } else {
+        Advice::Restart { at }
+    }
+}
+
+/// The most urgent advice for a node that answers and has its votes.
+fn for_disk_or_certificate(
+    view: &ClusterView,
+    member: &Member,
+    node: &NodeStatus,
+    at: NodeLocation,
+) -> Option<Advice> {
     // Stopping the process would close the last handle of the file.
     if let Some(why) = node.files.nameless.clone() {
         return Some(Advice::KeepRunning { at, why });
@@ -111,15 +123,12 @@ pub(super) fn for_node(view: &ClusterView, member: &Member, node: &NodeStatus) -
         // Nodes that the repair waits for have their own advice if they do not answer.
         return Some(Advice::LookAtKernelLog { at, why: bad.text() });
     }
-    if let Some(certificate) = node
-        .certificate
-        .as_ref()
-        .filter(|certificate| certificate.wrong.is_some() || certificate.expires_soon())
+    if let Some(certificate) = &node.certificate
+        && (certificate.wrong.is_some() || certificate.expires_soon())
     {
         return Some(certificate_advice(at, certificate));
     }
-    let short = space::shortage(view, member);
-    short.map(|why| Advice::FreeSpaceToPack { at, why: why.to_string() })
+    space::shortage(view, member).map(|why| Advice::FreeSpaceToPack { at, why: why.to_string() })
 }
 
 /// The free bytes that the node needs for the current generation's file. None if it has that file.

@@ -21,32 +21,32 @@ const CONFLICTS_MIN: u128 = 50;
 const CONFLICTS_PERCENT_MIN: u64 = 25;
 
 pub(super) fn signs(view: &ClusterView, status: &Status) -> Vec<Advice> {
-    let mut given = Vec::new();
+    let mut all_advice = Vec::new();
     let stalled = view.stalled_links();
-    given.extend(stalled_node(view, &stalled));
+    all_advice.extend(stalled_node(view, &stalled));
     for ends in view.broken_links().into_iter().filter(|ends| !stalled.contains(ends)) {
         let [name, other] = ends.map(|id| view.name(id));
         let why = format!(
             "{name} and {other} cannot reach each other: check the network and the firewalls between them"
         );
-        given.push(Advice::ReadLog { name, why });
+        all_advice.push(Advice::ReadLog { name, why });
     }
     for node in status.nodes.iter().filter(|node| node.answering) {
         let sightings = node.disbelieved.iter().filter(|oddity| {
             oddity.is(OddityKind::Stranger) && oddity.seconds_ago < TWIN_SEEN_S_MAX
         });
         let newest = sightings.min_by(|one, other| one.seconds_ago.total_cmp(&other.seconds_ago));
-        given.extend(newest.map(|sighting| stop_twin(node, sighting)));
+        all_advice.extend(newest.map(|sighting| stop_twin(node, sighting)));
     }
-    given.extend(
+    all_advice.extend(
         view.slow_disks()
             .map(|(member, ms)| Advice::MeasureDisk { at: NodeLocation::new(view, member), ms }),
     );
-    given.extend(many_conflicts(view));
-    given.extend(wrong_clocks(view));
-    given.extend(failed_pack(view, status));
-    given.extend(endless_pack(view));
-    given
+    all_advice.extend(many_conflicts(view));
+    all_advice.extend(wrong_clocks(view));
+    all_advice.extend(failed_pack(view, status));
+    all_advice.extend(endless_pack(view));
+    all_advice
 }
 
 /// Advice about a second process that claims to be `node`.
@@ -89,7 +89,7 @@ pub(in crate::admin) fn endless_pack(view: &ClusterView) -> Option<Advice> {
 fn many_conflicts(view: &ClusterView) -> Option<Advice> {
     let mut commits = 0;
     let mut conflicts = 0;
-    for beat in view.state.members.iter().filter_map(|member| view.fresh_beat(NodeId(member.id))) {
+    for (_, beat) in view.fresh_beats() {
         commits += u128::from(beat.report().recent_commits);
         conflicts += u128::from(beat.report().recent_conflicts);
     }
@@ -100,18 +100,14 @@ fn many_conflicts(view: &ClusterView) -> Option<Advice> {
 
 /// Advice for clocks that differ from the median of all clocks, since the answering node's may be the wrong one.
 fn wrong_clocks(view: &ClusterView) -> Vec<Advice> {
-    let ahead_s = |id: NodeId| {
-        let report = view.fresh_beat(id)?.report();
-        let [sent, received] =
-            [report.wall_us, report.received_wall_us].map(|us| (us / 1_000_000) as i64);
-        (sent != 0 || id == view.own).then_some(sent - received)
-    };
-    let mut clocks: Vec<_> = view
-        .state
-        .members
-        .iter()
-        .filter_map(|member| Some((ahead_s(NodeId(member.id))?, member)))
-        .collect();
+    let mut clocks = Vec::new();
+    for (member, beat) in view.fresh_beats() {
+        let sent_s = (beat.report().wall_us / 1_000_000) as i64;
+        let received_s = (beat.report().received_wall_us / 1_000_000) as i64;
+        if sent_s != 0 || member.id == view.own.0 {
+            clocks.push((sent_s - received_s, member));
+        }
+    }
     clocks.sort_by_key(|(ahead, _)| *ahead);
     let median = clocks.get(clocks.len() / 2).map_or(0, |(ahead, _)| *ahead);
     clocks.retain(|(ahead, _)| ahead.abs_diff(median) > CLOCKS_APART_S_MAX);
@@ -125,11 +121,8 @@ fn wrong_clocks(view: &ClusterView) -> Vec<Advice> {
 }
 
 fn failed_pack(view: &ClusterView, status: &Status) -> Option<Advice> {
-    let last = view
-        .state
-        .history
-        .iter()
-        .rfind(|decision| DecisionKind::of(&decision.what).is_of_pack())?;
+    let history = &view.state.history;
+    let last = history.iter().rfind(|decision| DecisionKind::of(&decision.what).is_of_pack())?;
     let is_recent = view.now_wall_us.saturating_sub(last.wall_us) < FAILED_PACK_US;
     let has_failed = DecisionKind::of(&last.what) == DecisionKind::PackCancel
         && last.asked_by == AUTOMATIC

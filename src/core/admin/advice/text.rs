@@ -279,15 +279,13 @@ impl fmt::Display for Advice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (command, why) = self.command_and_reason();
         let why = printable(&why);
-        let is_incomplete = command.contains(LEFT_OUT) || why.contains(LEFT_OUT);
         write!(f, "{command}  # {why}")?;
-        if is_incomplete {
+        if command.contains(LEFT_OUT) || why.contains(LEFT_OUT) {
             write!(
                 f,
                 ". Replace {LEFT_OUT} with the real value, which is hidden because it may be secret"
-            )
-        } else {
-            Ok(())
+            )?;
         }
+        Ok(())
     }
 }

@@ -23,9 +23,8 @@ pub enum KeyHandover<'a> {
 
 /// What the removal of the member `name` needs. `force` gives up only a key that is out of reach.
 pub fn key_handover<'a>(status: &'a Status, name: &str, force: bool) -> KeyHandover<'a> {
-    let (Some(authority), Some(member)) = (&status.authority, status.node(name)) else {
-        return KeyHandover::NotNeeded;
-    };
+    let Some(authority) = &status.authority else { return KeyHandover::NotNeeded };
+    let Some(member) = status.node(name) else { return KeyHandover::NotNeeded };
     let stays = |node: &NodeStatus| node.id != member.id && !node.is(NodeRole::Leaving);
     if member.is(NodeRole::Leaving) || running_holders(status).any(stays) {
         return KeyHandover::NotNeeded;

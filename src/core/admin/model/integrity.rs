@@ -89,15 +89,10 @@ pub enum DamageExaminationStatus {
 impl UnrepairedBlocks {
     /// As a sentence for people.
     pub fn text(&self) -> String {
+        let UnrepairedBlocks { offset, generation, .. } = self;
         let blocks = match self.blocks {
-            1 => format!(
-                "the block at offset {} of generation {} does",
-                self.offset, self.generation
-            ),
-            more => format!(
-                "{more} blocks from offset {} on of generation {} do",
-                self.offset, self.generation
-            ),
+            1 => format!("the block at offset {offset} of generation {generation} does"),
+            more => format!("{more} blocks from offset {offset} on of generation {generation} do"),
         };
         let waits = if self.waits_for.is_empty() {
             String::new()

@@ -1,11 +1,9 @@
 //! Certificates, and the key of the cluster's own certificate authority (CA).
 
-use std::collections::BTreeMap;
-
 use super::{Facts, Finding, read_log};
 use crate::admin::advice::Advice;
 use crate::admin::authority::{differing_clocks, running_holders};
-use crate::admin::certificate::{EXPIRES_SOON_DAYS, expiry_text};
+use crate::admin::certificate::expiry_text;
 use crate::admin::model::NodeStatus;
 
 const SHOW_HOLDERS: &str = "packmaster ctl authority  # shows which members have the CA key, which renews \
@@ -87,13 +85,6 @@ pub(super) fn expiring(facts: &Facts<'_>) -> Vec<Finding> {
 }
 
 pub(super) fn expiring_on_proxy(facts: &Facts<'_>) -> Vec<Finding> {
-    let certificates = facts.status.proxies.connected.iter().flat_map(|proxy| &proxy.certificate);
-    // Several proxies may have certificates with the same name.
-    let expiring = BTreeMap::from_iter(
-        certificates
-            .filter(|certificate| certificate.days_left < EXPIRES_SOON_DAYS)
-            .map(|certificate| (&certificate.name, certificate.days_left)),
-    );
     let finding = |(name, days_left): (&String, i64)| {
         let text = format!("The certificate of the proxy {name} {}.", expiry_text(days_left, None));
         let is_renewal = |advice: &Advice| match advice {
@@ -106,5 +97,5 @@ pub(super) fn expiring_on_proxy(facts: &Facts<'_>) -> Vec<Finding> {
         };
         Finding::new(text, facts.advice_or(is_renewal, otherwise)).about(name)
     };
-    expiring.into_iter().map(finding).collect()
+    facts.status.proxies.expiring_certificates().into_iter().map(finding).collect()
 }

@@ -8,7 +8,6 @@ use crate::admin::summary::refusal_text;
 use crate::policy::commit_space;
 use crate::types::NodeId;
 
-/// The code of the problem that a member's disk is full.
 pub(super) const DISK_FULL: &str = "disk_full";
 /// The code of the problem that a recent commit did not fit, while smaller ones do.
 pub(super) const LARGE_COMMIT_REFUSED: &str = "large_commit_refused";
@@ -16,9 +15,8 @@ pub(super) const LARGE_COMMIT_REFUSED: &str = "large_commit_refused";
 impl Status {
     /// Whether the disk of the member with this name is full.
     pub fn has_full_disk(&self, name: &str) -> bool {
-        self.problems
-            .iter()
-            .any(|problem| problem.code == DISK_FULL && problem.subject.as_deref() == Some(name))
+        let mut full_disks = self.problems.iter().filter(|problem| problem.code == DISK_FULL);
+        full_disks.any(|problem| problem.subject.as_deref() == Some(name))
     }
 }
 

@@ -24,16 +24,11 @@ pub fn history(history: &History, cut: bool) -> String {
     );
     for decision in &history.decisions {
         let Decision { number, epoch, why, asked_by, .. } = decision;
-        let time = decision
-            .time
-            .as_deref()
-            .and_then(|time| time.get(..19))
-            .unwrap_or("?")
-            .replace('T', " ");
-        out += &wrap::labelled(
-            &row(&number.to_string(), &time, &epoch.to_string(), &printable(&heading(decision))),
-            WIDTH,
-        );
+        let time = decision.time.as_deref().and_then(|time| time.get(..19));
+        let time = time.unwrap_or("?").replace('T', " ");
+        let heading = printable(&heading(decision));
+        let line = row(&number.to_string(), &time, &epoch.to_string(), &heading);
+        out += &wrap::labelled(&line, WIDTH);
         let by = (asked_by != AUTOMATIC).then(|| format!("asked by {asked_by}"));
         let why =
             Vec::from_iter(by.into_iter().chain((!why.is_empty()).then(|| why.clone()))).join(": ");
@@ -57,7 +52,7 @@ fn heading(decision: &Decision) -> String {
 
 /// One decision in full, and a line for each other decision of its epoch.
 pub fn explain(history: &History, number: u64) -> String {
-    let Some(decision) = history.decisions.iter().find(|told| told.number == number) else {
+    let Some(decision) = history.decisions.iter().find(|decision| decision.number == number) else {
         return format!("decision {number} is not in the history\n");
     };
     let mut out = format!("decision {number}: {}\n", decision.what);
@@ -73,23 +68,19 @@ pub fn explain(history: &History, number: u64) -> String {
     row("why", &decision.why);
     row("waited", &decision.clients_waited_ms.map(waited).unwrap_or_default());
     out.push_str(&format!("all of epoch {}:\n", decision.epoch));
-    for told in &history.decisions {
-        out.push_str(&story_line(told, told.number == number));
+    for other in &history.decisions {
+        out += &story_line(other, other.number == number);
     }
     out
 }
 
-fn story_line(told: &Decision, this: bool) -> String {
-    let mark = if this { '>' } else { ' ' };
-    let node = told.node.as_deref().map_or(String::new(), |node| format!(" {node}"));
-    let waited = told.clients_waited_ms.map(|ms| format!(" after {}", milliseconds(ms)));
-    let time = told.time.as_deref().unwrap_or("?");
-    format!(
-        "{mark} {:>5}  {time}  {}{node}{}\n",
-        told.number,
-        told.what,
-        waited.unwrap_or_default()
-    )
+fn story_line(decision: &Decision, is_selected: bool) -> String {
+    let Decision { number, what, node, time, clients_waited_ms, .. } = decision;
+    let mark = if is_selected { '>' } else { ' ' };
+    let mut line = format!("{mark} {number:>5}  {}  {what}", time.as_deref().unwrap_or("?"));
+    line.extend(node.as_ref().map(|node| format!(" {node}")));
+    line.extend(clients_waited_ms.map(|ms| format!(" after {}", milliseconds(ms))));
+    line + "\n"
 }
 
 fn waited(ms: f64) -> String {

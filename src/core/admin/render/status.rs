@@ -2,7 +2,8 @@
 
 use comfy_table::{Attribute, Cell, Color, ColumnConstraint, Table, TableComponent};
 
-use super::{WIDTH, bytes, plain_table, seconds, shorten};
+use super::{WIDTH, bytes, plain_table, shorten};
+use crate::admin::backups::age;
 use crate::admin::model::{NodePackProgress, NodeStatus, PackStatus, Status, Verdict};
 use crate::admin::problems::Problem;
 use crate::admin::sentences::summary_without_verdict;
@@ -21,10 +22,9 @@ pub fn status(status: &Status) -> String {
 
 /// The output of `ctl status`. Of a healthy cluster it shows only what is unusual, and one line of facts.
 pub fn short_status(status: &Status) -> String {
-    let (Verdict::Healthy, Some(master)) =
-        (status.verdict, status.master.as_deref().and_then(|name| status.node(name)))
-    else {
-        return self::status(status);
+    let master = match status.master_node() {
+        Some(master) if status.verdict == Verdict::Healthy => master,
+        _ => return self::status(status),
     };
     let Status { cluster, epoch, .. } = status;
     let facts = format!(
@@ -75,37 +75,32 @@ fn below_nodes(status: &Status, short_facts: Option<String>, width: usize) -> St
     let mut out = status.maintenance.lines(status.paused, status.master.as_deref());
     out.extend(status.restoring.iter().map(|what| format!("restore of {what}, by this pack:\n")));
     if let Some(pack) = &status.pack {
-        out.push_str(&format!(
-            "{}{}\n",
-            pack_line(pack),
-            pack_nodes(pack).set_width(width as u16).trim_fmt()
-        ));
+        out += &pack_line(pack);
+        out += &format!("{}\n", pack_nodes(pack).set_width(width as u16).trim_fmt());
     } else if let Some(who) = &status.pack_again {
         out.push_str(&format!(
             "pack    cancelled by an election; starts again automatically (asked for by: {who})\n"
         ));
     }
     if is_full || status.if_master_died.winner.is_none() {
-        out.push_str(&if_master_died(status));
+        out += &if_master_died(status);
     }
-    out.push_str(&status.durability_now.lines(&status.durability));
+    out += &status.durability_now.lines(&status.durability);
     if is_full {
-        out.push_str(&status.durability_now.loss_lines());
+        out += &status.durability_now.loss_lines();
     }
-    out.push_str(&short_facts.unwrap_or_else(|| facts(status)));
+    out += &short_facts.unwrap_or_else(|| facts(status));
     if is_full || !status.backups.is_empty() {
-        out.extend(
-            status
-                .backups
-                .rows()
-                .iter()
-                .map(|(label, text)| format!("{label:8}{}\n", printable(text))),
-        );
+        for (label, text) in status.backups.rows() {
+            out += &format!("{label:8}{}\n", printable(&text));
+        }
     }
-    out.push_str(&versions(status));
-    out.push_str(&status.proxies.lines(is_full));
-    out.push_str(&held_back(status));
-    out.push_str(&scrubs(status, is_full));
+    out += &versions(status);
+    out += &status.proxies.lines(is_full);
+    out += &held_back(status);
+    if is_full {
+        out += &verification_lines(status);
+    }
     let next: String = status.next.iter().map(|line| wrap::advice(line, width)).collect();
     next + &wrap::labelled(&out, width)
 }
@@ -113,7 +108,7 @@ fn below_nodes(status: &Status, short_facts: Option<String>, width: usize) -> St
 /// The status in one line without a newline, for output that is refreshed in place.
 pub fn line(status: &Status) -> String {
     let master = status.master.as_deref().unwrap_or("none");
-    let generation = status.generation.as_ref().map_or(0, |generation| generation.number);
+    let generation = status.generation_number();
     let seq = status.nodes.iter().map(|node| node.committed_seq).max().unwrap_or(0);
     let mut line = format!(
         "{} · master {master} · epoch {} · generation {generation} · seq {seq}",
@@ -127,25 +122,22 @@ pub fn line(status: &Status) -> String {
             (true, false) if node.lag.transactions == 0 => "not in sync".to_owned(),
             (true, false) => format!("{} tx behind", node.lag.transactions),
         };
-        line.push_str(&format!(" · {} {sign}", node.name));
+        line += &format!(" · {} {sign}", node.name);
     }
     if status.paused {
         line.push_str(" · PAUSED");
     }
     if !status.has_durability(Durability::Majority) {
-        line.push_str(&format!(" · durability {}", status.durability));
-        match &status.durability_now {
-            now if !now.waits_for.is_empty() => {
-                line.push_str(&format!(", commits wait for {}", now.awaited()));
-            }
-            now if status.has_durability(Durability::Local) => {
-                line.push_str(&format!(", {} transactions only on the master", now.only_on_master));
-            }
-            _ => {}
+        line += &format!(" · durability {}", status.durability);
+        let now = &status.durability_now;
+        if !now.waits_for.is_empty() {
+            line += &format!(", commits wait for {}", now.awaited());
+        } else if status.has_durability(Durability::Local) {
+            line += &format!(", {} transactions only on the master", now.only_on_master);
         }
     }
     if let Some(pack) = &status.pack {
-        line.push_str(&format!(" · packing ({})", pack.phase));
+        line += &format!(" · packing ({})", pack.phase);
     }
     line
 }
@@ -160,9 +152,8 @@ fn facts(status: &Status) -> String {
         }
         None => "none yet".to_owned(),
     };
-    let garbage = status.master.as_deref().and_then(|name| status.node(name));
-    let garbage = garbage.filter(|node| node.disk.file_bytes != 0);
-    let garbage = garbage.map_or(String::new(), |node| {
+    let master_with_file = status.master_node().filter(|node| node.disk.file_bytes != 0);
+    let garbage = master_with_file.map_or(String::new(), |node| {
         format!(" · garbage about {} %", node.disk.garbage_percent())
     });
     let Status { cluster, epoch, durability, answered_by, .. } = status;
@@ -172,18 +163,11 @@ fn facts(status: &Status) -> String {
     );
     let mut label = "hosts";
     for node in status.nodes.iter().filter(|node| !node.is(NodeRole::Witness)) {
-        out += &format!(
-            "{:8}{} {}",
-            std::mem::take(&mut label),
-            node.name,
-            node.addresses.for_people()
-        );
+        out += &format!("{label:8}{} {}", node.name, node.addresses.for_people());
+        label = "";
         if node.seen_ms_ago.is_some() {
-            out += &format!(
-                " · file {} · free {}",
-                bytes(node.disk.file_bytes),
-                bytes(node.disk.free_bytes)
-            );
+            let disk = node.disk;
+            out += &format!(" · file {} · free {}", bytes(disk.file_bytes), bytes(disk.free_bytes));
         }
         out.push('\n');
     }
@@ -261,37 +245,26 @@ pub fn pack_line(pack: &PackStatus) -> String {
 }
 
 /// Up to where each file was verified, and what was repaired.
-fn scrubs(status: &Status, with_usual: bool) -> String {
-    let known = status.nodes.iter().filter(|node| node.answering && !node.is(NodeRole::Witness));
-    let proved: Vec<String> = known
-        .clone()
-        .filter_map(|node| {
-            let under_way = node.scrub.as_ref().filter(|scrub| scrub.running);
-            let under_way =
-                under_way.map(|scrub| format!(", running again: {:.0} %", scrub.percent));
-            let verified = node.verified.as_ref()?;
-            let ago = seconds((verified.seconds_ago * 1000.0) as u64);
-            let under_way = under_way.unwrap_or_default();
-            Some(format!("{} to seq {}, {ago} ago{under_way}", node.name, verified.seq))
-        })
-        .collect();
-    let mut out = if proved.is_empty() || !with_usual {
-        String::new()
-    } else {
-        format!("checked {}\n", proved.join(" · "))
-    };
-    let repaired = known.filter_map(|node| {
+fn verification_lines(status: &Status) -> String {
+    let mut checked = Vec::new();
+    let mut repaired = Vec::new();
+    for node in status.nodes.iter().filter(|node| node.answering && !node.is(NodeRole::Witness)) {
+        if let Some(verified) = &node.verified {
+            let ago = age(verified.seconds_ago);
+            let mut text = format!("{} to seq {}, {ago} ago", node.name, verified.seq);
+            let running = node.scrub.as_ref().filter(|scrub| scrub.running);
+            text.extend(running.map(|scrub| format!(", running again: {:.0} %", scrub.percent)));
+            checked.push(text);
+        }
         let files = counted(node.files.restored, "file recreated", "files recreated");
         let blocks = node.rot.repaired_blocks;
         let blocks = counted(blocks, "damaged block repaired", "damaged blocks repaired");
         let both: Vec<String> = [files, blocks].into_iter().flatten().collect();
-        (!both.is_empty()).then(|| format!("{}: {}", node.name, both.join(", ")))
-    });
-    let repaired: Vec<String> = repaired.collect();
-    if with_usual && !repaired.is_empty() {
-        out.push_str(&format!("repaired {}\n", repaired.join(" · ")));
+        repaired.extend((!both.is_empty()).then(|| format!("{}: {}", node.name, both.join(", "))));
     }
-    out
+    let rows = [("checked", checked), ("repaired", repaired)];
+    let rows = rows.iter().filter(|(_, texts)| !texts.is_empty());
+    rows.map(|(label, texts)| format!("{label} {}\n", texts.join(" · "))).collect()
 }
 
 /// The count with its noun in singular or plural; `None` if the count is 0.
@@ -317,7 +290,7 @@ pub fn pack_nodes(pack: &PackStatus) -> Table {
             node.total_bytes.map_or("-".to_owned(), bytes),
             when(format!("{:.0}%", node.percent)),
             when(rate(node.bytes_per_s)),
-            node.seconds_left.map_or("-".to_owned(), |left| seconds((left * 1000.0) as u64)),
+            node.seconds_left.map_or("-".to_owned(), age),
         ]);
     }
     table
@@ -332,7 +305,7 @@ pub fn pack_nodes_line(pack: &PackStatus) -> String {
             node.phase,
             node.percent,
             rate(node.bytes_per_s),
-            seconds((left * 1000.0) as u64)
+            age(left)
         ),
         (Some(_), None) => format!("{} {} {:.0}%", node.name, node.phase, node.percent),
         _ => format!("{} {}", node.name, node.phase),
@@ -363,7 +336,7 @@ fn if_master_died(status: &Status) -> String {
         n => line.push_str(&format!(", and {n} ACKNOWLEDGED COMMITS would be LOST")),
     }
     for other in &fate.others {
-        line.push_str(&format!("\n        {}: {}", other.name, other.why));
+        line += &format!("\n        {}: {}", other.name, other.why);
     }
     if status.paused {
         line.push_str(

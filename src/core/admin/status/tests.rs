@@ -1,7 +1,7 @@
 //! Tests of situations that an administrator meets.
 
 use packmaster_proto::control::{
-    BadBlocks, CertificateReport, Elect, FenceCommand, NodeReport, OddBuild, OddityKind,
+    BadBlocks, CertificateReport, Disbelief, Elect, FenceCommand, NodeReport, OddBuild, OddityKind,
     PackProgress, PackSeal, Process, Quarantine, QuarantineCause,
 };
 use packmaster_proto::replication::{Position, Tip};
