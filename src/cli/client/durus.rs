@@ -24,13 +24,11 @@ pub type Socket = File;
 /// A blocking connection to a Durus server.
 pub struct DurusClient<S = Socket> {
     stream: BufReader<S>,
-    /// The record that was loaded last.
     record: Vec<u8>,
     /// Whether the server is known to be a node. Then records may have any length.
     is_node: bool,
 }
 
-/// The answer to a load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LoadResponse<'a> {
     Record(&'a [u8]),
@@ -46,7 +44,6 @@ impl<'a> LoadResponse<'a> {
     }
 }
 
-/// The answer to a commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CommitAnswer {
     Yes,
@@ -129,7 +126,6 @@ impl<S: Read + Write> DurusClient<S> {
         self.send(&Vec::from_iter(oids.iter().flat_map(request)))
     }
 
-    /// Reads the answer to one load.
     fn answer(&mut self) -> io::Result<LoadResponse<'_>> {
         match self.receive::<1>()? {
             [b'O'] => {
@@ -237,7 +233,6 @@ pub fn root() -> Vec<u8> {
     whole(0, DATA, &[])
 }
 
-/// Builds a record from arbitrary data.
 pub fn whole(oid: u64, data: &[u8], refs: &[u64]) -> Vec<u8> {
     let mut record = oid.to_be_bytes().to_vec();
     record.extend_from_slice(&(data.len() as u32).to_be_bytes());

@@ -19,7 +19,7 @@ use packmaster_server::sudo;
 use packmaster_server::system::lock;
 
 use super::frame::{ConnectionError, receive, send};
-use super::{Client, left, other_port};
+use super::{Client, is_unix_socket, left, other_port};
 
 /// A node that does not accept and greet within this time is skipped: it may be suspended or cut off.
 const GREETING_MAX: Duration = Duration::from_secs(2);
@@ -60,7 +60,8 @@ pub(super) struct GreetingRace<'a> {
     client: &'a Client,
     pub(super) waiting: VecDeque<String>,
     under_way: Vec<String>,
-    ends: (mpsc::Sender<GreetingResult>, mpsc::Receiver<GreetingResult>),
+    result_sender: mpsc::Sender<GreetingResult>,
+    result_receiver: mpsc::Receiver<GreetingResult>,
     deadline: Instant,
     /// The first node that has turned this client away, and why.
     pub(super) turned_away: Option<(String, String)>,
@@ -72,12 +73,13 @@ impl<'a> GreetingRace<'a> {
         let slow = lock(&client.slow).clone();
         let (later, first): (Vec<_>, Vec<_>) =
             client.nodes.iter().cloned().partition(|node| slow.contains(node));
-        let waiting = first.into_iter().chain(later).collect();
+        let (result_sender, result_receiver) = mpsc::channel();
         GreetingRace {
             client,
-            waiting,
+            waiting: first.into_iter().chain(later).collect(),
             under_way: Vec::new(),
-            ends: mpsc::channel(),
+            result_sender,
+            result_receiver,
             deadline,
             turned_away: None,
             has_met_starting_node: false,
@@ -88,7 +90,7 @@ impl<'a> GreetingRace<'a> {
     pub(super) fn next(&mut self, troubles: &mut Vec<String>) -> Option<(String, Stream)> {
         loop {
             if let Some(node) = self.waiting.pop_front() {
-                let ends = self.ends.0.clone();
+                let sender = self.result_sender.clone();
                 let deadline = self.deadline;
                 let address = node.clone();
                 let client = self.client.clone();
@@ -96,14 +98,14 @@ impl<'a> GreetingRace<'a> {
                 thread::spawn(move || {
                     let greeted = client.greet(&address, deadline);
                     // Fails if the caller no longer waits.
-                    let _ = ends.send((address, greeted));
+                    let _ = sender.send((address, greeted));
                 });
             }
             if self.under_way.is_empty() {
                 return None;
             }
             let patience = if self.waiting.is_empty() { GREETING_MAX * 2 } else { HEAD_START };
-            let Ok((node, greeted)) = self.ends.1.recv_timeout(patience) else {
+            let Ok((node, greeted)) = self.result_receiver.recv_timeout(patience) else {
                 if self.waiting.is_empty() {
                     return None;
                 }
@@ -135,7 +137,7 @@ pub(crate) fn greet(
     deadline: Instant,
     credentials: &Credentials,
 ) -> Result<(Stream, Hello), GreetingError> {
-    if node.starts_with(['/', '@']) {
+    if is_unix_socket(node) {
         let stream = connect_here(node, left(deadline).min(GREETING_MAX));
         let mut stream = stream.map_err(|error| GreetingError::Unreachable(error.to_string()))?;
         return match hello(&mut stream) {
@@ -148,7 +150,7 @@ pub(crate) fn greet(
     let addresses: Vec<_> =
         addresses.map_err(|error| GreetingError::Unreachable(error.to_string()))?.collect();
     let mut why = "the name has no address".to_owned();
-    let mut is_mute = false;
+    let mut has_timed_out = false;
     // An address that does not answer leaves time for the others.
     let share = GREETING_MAX / u32::try_from(addresses.len().max(1)).unwrap_or(u32::MAX);
     for address in addresses {
@@ -165,7 +167,7 @@ pub(crate) fn greet(
             Ok((stream, accepted)) if accepted.refused.is_empty() => return Ok((stream, accepted)),
             Ok((_, refused)) => return Err(GreetingError::of(&refused)),
             // The node may have another address.
-            Err(ConnectionError::TimedOut) => is_mute = true,
+            Err(ConnectionError::TimedOut) => has_timed_out = true,
             Err(ConnectionError::Version(why)) => {
                 return Err(GreetingError::Failed(why.to_string()));
             }
@@ -176,7 +178,7 @@ pub(crate) fn greet(
             }
         }
     }
-    if is_mute {
+    if has_timed_out {
         return Err(GreetingError::Failed(ConnectionError::TimedOut.to_string()));
     }
     Err(GreetingError::Unreachable(why))
@@ -211,8 +213,8 @@ fn connect_here(path: &str, patience: Duration) -> Result<Stream, ConnectionErro
         ErrorKind::ConnectionRefused | ErrorKind::NotFound => ConnectionError::NoListener,
         _ => ConnectionError::Io(error),
     })?;
-    let limits = stream.set_read_timeout(Some(patience));
-    limits.and_then(|()| stream.set_write_timeout(Some(patience))).map_err(ConnectionError::Io)?;
+    stream.set_read_timeout(Some(patience)).map_err(ConnectionError::Io)?;
+    stream.set_write_timeout(Some(patience)).map_err(ConnectionError::Io)?;
     Ok(Stream::Unix(stream))
 }
 

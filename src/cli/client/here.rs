@@ -102,13 +102,10 @@ pub(crate) fn only(found: &[EnrolmentDirectory], option: &str) -> Result<Enrolme
                 "found no directory from `packmaster serve` or `join` here: name one, as in {option}site.packmaster"
             )
         }
-        several => bail!(
-            "several directories match; name one of these:{}",
-            String::from_iter(
-                several
-                    .iter()
-                    .map(|home| format!("\n  {option}{}", quoted(&home.path().to_string_lossy())))
-            )
-        ),
+        several => {
+            let paths = several.iter().map(|home| quoted(&home.path().to_string_lossy()));
+            let choices = String::from_iter(paths.map(|path| format!("\n  {option}{path}")));
+            bail!("several directories match; name one of these:{choices}")
+        }
     }
 }

@@ -25,7 +25,7 @@ pub(crate) use frame::{receive, receive_next, send};
 use greeting::GreetingRace;
 pub(crate) use greeting::{GreetingError, greet, hello};
 use packmaster_core::admin::history::History;
-use packmaster_core::admin::model::Status;
+use packmaster_core::admin::model::{Status, Verdict};
 use packmaster_core::admin::problems::DISK_SLOW;
 use packmaster_core::admin::sentences::refusal_code;
 use packmaster_core::admin::words::NodeRole;
@@ -47,9 +47,6 @@ const ELECTION_MAX: Duration = Duration::from_secs(3);
 const ELECTION_POLL: Duration = Duration::from_millis(100);
 /// The time for a change of master on the slowest disks that a cluster supports.
 const SLOW_CHANGE_MAX: Duration = Duration::from_millis(24 * SYNC_MS_MAX);
-
-/// The verdict in the status of a node that considers commits impossible.
-const UNAVAILABLE: &str = "unavailable";
 
 /// Sends each request to one of several nodes. Every request has its own connection, so nodes may stop and start in
 /// between.
@@ -112,20 +109,21 @@ impl Client {
 
     /// A client that only asks this node.
     pub fn only(&self, node: &str) -> Client {
-        let socket = self.nodes.iter().find(|given| given.starts_with(['/', '@']));
-        let relay =
-            self.relay.as_ref().or(socket).filter(|_| !node.starts_with(['/', '@'])).cloned();
+        let socket = self.relay.as_ref().or(self.nodes.iter().find(|given| is_unix_socket(given)));
+        let relay = if is_unix_socket(node) { None } else { socket.cloned() };
         Client { nodes: vec![node.to_owned()], relay, ..self.clone() }
     }
 
     /// Connects to `node`. A client with a certificate bypasses the relay, since the certificate may grant more rights
     /// than the user has on the local socket.
     fn greet(&self, node: &str, deadline: Instant) -> Result<Stream, GreetingError> {
-        let relay = self.relay.as_ref().filter(|_| self.credentials.is_empty());
-        match relay.and_then(|socket| greeting::greet_through(socket, node, deadline)) {
-            Some(stream) => Ok(stream),
-            None => greet(node, deadline, &self.credentials).map(|(stream, _)| stream),
+        if self.credentials.is_empty()
+            && let Some(socket) = &self.relay
+            && let Some(stream) = greeting::greet_through(socket, node, deadline)
+        {
+            return Ok(stream);
         }
+        greet(node, deadline, &self.credentials).map(|(stream, _)| stream)
     }
 
     pub(super) fn waiting(self, timeout: Duration) -> Client {
@@ -139,7 +137,6 @@ impl Client {
         self.clone().waiting(self.timeout + extra)
     }
 
-    /// A client that waits no longer than this.
     pub(super) fn within(&self, limit: Duration) -> Client {
         Client { timeout: self.timeout.min(limit), ..self.clone() }
     }
@@ -182,10 +179,10 @@ impl Client {
     }
 
     /// Sends a request, and repeats it while an election may be in progress. A refused request has changed nothing.
-    fn ask_patiently(&self, verb: Verb, changes: bool) -> Result<AdminReply, Failure> {
+    fn ask_patiently(&self, verb: Verb, is_change: bool) -> Result<AdminReply, Failure> {
         let deadline = Instant::now() + self.timeout.min(ELECTION_MAX);
         loop {
-            let reply = self.reply_to(verb.clone(), changes)?;
+            let reply = self.reply_to(verb.clone(), is_change)?;
             if refusal_code(&reply) != RefusalCode::Election || Instant::now() >= deadline {
                 return Ok(reply);
             }
@@ -204,7 +201,6 @@ impl Client {
         Some(time.wall_us).filter(|wall_us| *wall_us > 0)
     }
 
-    /// The status of the node at this address.
     pub(super) fn status_of(&self, node: &str) -> Result<Status, StatusRequestError> {
         let deadline = Instant::now() + self.timeout;
         let stream = self.greet(node, deadline).map_err(|error| match error {
@@ -241,11 +237,11 @@ impl Client {
     /// answer calls the cluster unavailable, all nodes are asked, and the status with the latest epoch is returned.
     pub fn status_raw(&self) -> Result<serde_json::Value, Failure> {
         let status = || Verb::Status(admin::Status {});
-        let rank = |status: &serde_json::Value| {
-            (status["epoch"].as_u64(), status["verdict"].as_str() != Some(UNAVAILABLE))
-        };
-        let mut best: serde_json::Value = self.raw(status())?;
-        if best["verdict"].as_str() != Some(UNAVAILABLE) || self.nodes.len() == 1 {
+        let is_available =
+            |status: &serde_json::Value| status["verdict"] != Verdict::Unavailable.as_str();
+        let rank = |status: &serde_json::Value| (status["epoch"].as_u64(), is_available(status));
+        let mut best = self.raw(status())?;
+        if is_available(&best) || self.has_one_node() {
             return Ok(best);
         }
         for other in self.ask_all(&status()) {
@@ -258,8 +254,8 @@ impl Client {
 
     /// The statuses of all nodes that answer soon.
     pub fn statuses(&self) -> Vec<Status> {
-        let told = self.ask_all(&Verb::Status(admin::Status {}));
-        told.iter().filter_map(|status| understood(status).ok()).collect()
+        let replies = self.ask_all(&Verb::Status(admin::Status {}));
+        replies.iter().filter_map(|status| understood(status).ok()).collect()
     }
 
     /// The answers of all nodes that answer soon.
@@ -273,27 +269,27 @@ impl Client {
             thread::spawn(move || _ = answers.send(client.raw(verb)));
         }
         drop(answers);
-        let mut told = Vec::new();
+        let mut replies = Vec::new();
         let mut until = Instant::now() + self.timeout.min(READING_MAX);
         while let Ok(answer) = answered.recv_timeout(left(until)) {
             if let Ok(answer) = answer {
-                told.push(answer);
+                replies.push(answer);
                 until = until.min(Instant::now() + self.others_max);
             }
         }
-        told
+        replies
     }
 
-    fn reply_to(&self, verb: Verb, changes: bool) -> Result<AdminReply, Failure> {
+    fn reply_to(&self, verb: Verb, is_change: bool) -> Result<AdminReply, Failure> {
         let deadline = Instant::now() + self.timeout;
         let mut troubles = Vec::new();
-        let mut silent = false;
-        let mut ignorant = None;
-        let mut greeted = GreetingRace::new(self, deadline);
-        while let Some((node, stream)) = greeted.next(&mut troubles) {
-            match self.ask_one(stream, verb.clone(), changes, deadline) {
+        let mut has_met_silent_node = false;
+        let mut redirection = None;
+        let mut race = GreetingRace::new(self, deadline);
+        while let Some((node, stream)) = race.next(&mut troubles) {
+            match self.ask_one(stream, verb.clone(), is_change, deadline) {
                 Ok(reply) if reply.outcome() == Outcome::Elsewhere => {
-                    ignorant.get_or_insert(reply);
+                    redirection.get_or_insert(reply);
                 }
                 Ok(reply) => {
                     if refusal_code(&reply) == admin::RefusalCode::RoleTooLow {
@@ -301,39 +297,39 @@ impl Client {
                     }
                     return Ok(reply);
                 }
-                Err(RequestFailure::After(why)) if changes => {
+                Err(RequestFailure::After(why)) if is_change => {
                     return Err(unknown(&format!("{node}: {why}")));
                 }
                 Err(RequestFailure::After(why)) => {
                     lock(&self.slow).insert(node.clone());
-                    silent = true;
+                    has_met_silent_node = true;
                     troubles.push(format!("{node}: {why}"));
                 }
                 Err(RequestFailure::Before(why)) => troubles.push(format!("{node}: {why}")),
             }
         }
-        if let Some(reply) = ignorant {
+        if let Some(reply) = redirection {
             return Ok(reply);
         }
-        if let Some((node, why)) = greeted.turned_away {
+        if let Some((node, why)) = race.turned_away {
             note_if_local(&node);
             return Err(Failure::Refused(format!("{node}: {why}")));
         }
-        let told = troubles.join("; ");
-        if silent {
+        let causes = troubles.join("; ");
+        if has_met_silent_node {
             return Err(Failure::Unknown(format!(
-                "no node answered ({told})\nTry a longer --timeout, and see the nodes' logs."
+                "no node answered ({causes})\nTry a longer --timeout, and see the nodes' logs."
             )));
         }
-        self.has_met_starting_node.store(greeted.has_met_starting_node, Ordering::Relaxed);
-        if greeted.has_met_starting_node {
+        self.has_met_starting_node.store(race.has_met_starting_node, Ordering::Relaxed);
+        if race.has_met_starting_node {
             return Err(Failure::Unreachable(format!(
-                "no node is up yet ({told})\nAsk again in a moment."
+                "no node is up yet ({causes})\nAsk again in a moment."
             )));
         }
         Err(Failure::Unreachable(format!(
-            "no node could be reached ({told})\nCheck that a node is running, and give the peer addresses with --node \
-                 HOST:PORT,... or in PACKMASTER_NODES."
+            "no node could be reached ({causes})\nCheck that a node is running, and give the peer addresses with \
+             --node HOST:PORT,... or in PACKMASTER_NODES."
         )))
     }
 
@@ -359,11 +355,8 @@ impl Client {
             verb: Some(Verb::OpenSession(admin::OpenSession {})),
         };
         stream.set_read_timeout(self.timeout).map_err(|error| lost(&error))?;
-        accepted(
-            send(&mut stream, &request)
-                .and_then(|()| receive(&mut stream))
-                .map_err(|error| lost(&error))?,
-        )?;
+        send(&mut stream, &request).map_err(|error| lost(&error))?;
+        accepted(receive(&mut stream).map_err(|error| lost(&error))?)?;
         Ok(stream)
     }
 
@@ -376,11 +369,11 @@ impl Client {
         &self,
         mut stream: Stream,
         verb: Verb,
-        changes: bool,
+        is_change: bool,
         deadline: Instant,
     ) -> Result<AdminReply, RequestFailure> {
         let request = AdminRequest { id: 1, asked_by: self.asked_by.clone(), verb: Some(verb) };
-        let patience = if changes { left(deadline) } else { left(deadline).min(READING_MAX) };
+        let patience = if is_change { left(deadline) } else { left(deadline).min(READING_MAX) };
         let limits = stream.set_read_timeout(patience);
         limits.map_err(|error| RequestFailure::Before(error.to_string()))?;
         // From here on the node may have received the request.
@@ -403,9 +396,14 @@ pub(crate) fn not_understood(error: serde_json::Error) -> Failure {
     Failure::Refused(format!("cannot read the answer ({error}): use the ctl of the node's version"))
 }
 
+/// Whether `address` is the path of a Unix socket, or `@` and the name of an abstract one.
+pub(crate) fn is_unix_socket(address: &str) -> bool {
+    address.starts_with(['/', '@'])
+}
+
 /// A node on this host has refused this user. On its Unix socket, root has every role.
 fn note_if_local(node: &str) {
-    if node.starts_with(['/', '@']) {
+    if is_unix_socket(node) {
         packmaster_server::sudo::note_needs_root();
     }
 }

@@ -126,13 +126,11 @@ fn why_silent(home: &EnrolmentDirectory) -> String {
     let unit = SystemdUnit::of(home);
     let state = unit.as_ref().and_then(|unit| unit.state().ok());
     let reason = state.as_ref().map_or(String::new(), |state| printable(&state.text));
+    if process::find(home).is_some() {
+        let reason = if StatusKind::of(&reason) == StatusKind::Running { "" } else { &reason };
+        return format!("{title} is running, but does not answer. {reason}");
+    }
     match unit {
-        _ if process::find(home).is_some() => {
-            format!(
-                "{title} is running, but does not answer. {}",
-                if StatusKind::of(&reason) == StatusKind::Running { "" } else { &reason }
-            )
-        }
         Some(_) if StatusKind::of(&reason) == StatusKind::CannotStart => {
             format!("{title} does not run. Its service {reason}")
         }
@@ -147,9 +145,9 @@ fn why_silent(home: &EnrolmentDirectory) -> String {
 /// Sentences about this host's stopped services, and about a stopped proxy in the working directory. They are shown
 /// when a command has reached no node.
 pub(crate) fn stopped_here() -> Vec<String> {
-    let told = directories_here();
-    let is_told = |home: &EnrolmentDirectory| {
-        home.is_node() && told.iter().any(|path| *path == real(home.path()))
+    let nearby = directories_here();
+    let is_already_reported = |home: &EnrolmentDirectory| {
+        home.is_node() && nearby.iter().any(|path| *path == real(home.path()))
     };
     let homes = here::homes(|home| home.has_note() && home.configuration().exists());
     let is_silent = |home: &&EnrolmentDirectory| {
@@ -160,7 +158,7 @@ pub(crate) fn stopped_here() -> Vec<String> {
         }
     };
     let mut sentences = Vec::from_iter(
-        homes.iter().filter(|home| !is_told(home)).filter(is_silent).map(why_silent),
+        homes.iter().filter(|home| !is_already_reported(home)).filter(is_silent).map(why_silent),
     );
     for unit in units::installed().iter().filter(|unit| !unit.home.has_note()) {
         // This user may not read the unit's directory, or the directory is missing.
@@ -188,11 +186,8 @@ fn of_one_cluster(nodes: Vec<LocalNodeCandidate>) -> Result<Vec<String>> {
     if nodes.iter().any(|node| !node.is_in_cluster_of(&nodes[0])) {
         let choice = |node: &LocalNodeCandidate| {
             let place = node.home.as_ref().map(|home| format!("  # {}", home.path().display()));
-            format!(
-                "\n  --node {}{}",
-                quoted(&printable(&node.address)),
-                printable(&place.unwrap_or_default())
-            )
+            let place = printable(&place.unwrap_or_default());
+            format!("\n  --node {}{place}", quoted(&printable(&node.address)))
         };
         bail!(
             "nodes of several clusters run on this host. Run the command in the directory of one node, or choose a \

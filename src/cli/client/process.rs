@@ -1,5 +1,6 @@
 //! Finds and stops the process that uses a directory. A stored process id might by now belong to another program.
 
+use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -29,16 +30,12 @@ fn uses(pid: Pid, home: &EnrolmentDirectory) -> bool {
         entry.path().read_link().is_ok_and(|target| target.ends_with("lock"))
             && is_same_file(&entry.path(), &home.path().join("lock"))
     };
+    let is_own_config = |path: &[u8]| {
+        path.starts_with(b"/")
+            && is_same_file(Path::new(OsStr::from_bytes(path)), &home.configuration())
+    };
     match words[..] {
-        [_, b"node" | b"proxy", b"--config", config, ..]
-            if config.starts_with(b"/")
-                && is_same_file(
-                    Path::new(std::ffi::OsStr::from_bytes(config)),
-                    &home.configuration(),
-                ) =>
-        {
-            true
-        }
+        [_, b"node" | b"proxy", b"--config", config, ..] if is_own_config(config) => true,
         [_, b"node", ..] => {
             std::fs::read_dir(process.join("fd")).into_iter().flatten().flatten().any(is_lock)
         }
@@ -75,11 +72,8 @@ pub(crate) fn stop(home: &EnrolmentDirectory) -> Result<bool> {
             }
             std::thread::sleep(POLL);
         }
-        errln!(
-            "process {} has not exited within {} s",
-            pid.as_raw_nonzero(),
-            STOP_WITHIN.as_secs()
-        );
+        let limit_s = STOP_WITHIN.as_secs();
+        errln!("process {} has not exited within {limit_s} s", pid.as_raw_nonzero());
     }
     bail!("it cannot be killed, so it probably waits for a disk: see `dmesg`")
 }

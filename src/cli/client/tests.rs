@@ -59,7 +59,7 @@ fn other_nodes_are_asked_if_one_calls_the_cluster_unavailable() {
         let status = client(&nodes).status_raw().unwrap();
         (status["epoch"].as_u64().unwrap(), status["verdict"].as_str().unwrap().to_owned())
     };
-    let (stuck, fine) = (node(5, UNAVAILABLE), node(6, "degraded"));
+    let (stuck, fine) = (node(5, "unavailable"), node(6, "degraded"));
     assert_eq!(told(&[&stuck, &fine]), (6, "degraded".into()));
     // A slave that is cut off has the same epoch.
     let same_epoch = node(5, "healthy");

@@ -34,13 +34,11 @@ pub(crate) struct SystemdUnit {
 
 /// Where the units of the user who runs this command are.
 pub(crate) fn own_user_units() -> Option<PathBuf> {
-    let given = std::env::var_os("XDG_CONFIG_HOME").filter(|given| !given.is_empty());
-    Some(
-        given
-            .map(PathBuf::from)
-            .or_else(|| Some(std::env::home_dir()?.join(".config")))?
-            .join("systemd/user"),
-    )
+    let config_home = match std::env::var_os("XDG_CONFIG_HOME") {
+        Some(given) if !given.is_empty() => PathBuf::from(given),
+        _ => std::env::home_dir()?.join(".config"),
+    };
+    Some(config_home.join("systemd/user"))
 }
 
 fn units_in(directory: &Path, user: Option<String>) -> Vec<SystemdUnit> {
@@ -52,7 +50,10 @@ fn units_in(directory: &Path, user: Option<String>) -> Vec<SystemdUnit> {
             // A link is another name of a packaged unit.
             None => (name, Some(entry.path()).filter(|path| !path.is_symlink())?),
         };
-        let text = std::fs::read_to_string(&file).ok().filter(|_| name.ends_with(".service"))?;
+        if !name.ends_with(".service") {
+            return None;
+        }
+        let text = std::fs::read_to_string(&file).ok()?;
         let config = text.lines().find_map(|line| line.strip_prefix(CONDITION))?.replace("%%", "%");
         let home = EnrolmentDirectory::new(Path::new(config.strip_suffix(CONFIGURATION)?)).ok()?;
         Some(SystemdUnit { name, file, user: user.clone(), home })
@@ -76,10 +77,8 @@ impl SystemdUnit {
             home.path().metadata().ok().and_then(|directory| Account::with_uid(directory.uid()));
         let theirs =
             owner.map(|owner| units_in(&owner.home.join(".config/systemd/user"), Some(owner.name)));
-        installed()
-            .into_iter()
-            .chain(theirs.into_iter().flatten())
-            .find(|unit| unit.home.is_same(home))
+        let mut units = installed().into_iter().chain(theirs.into_iter().flatten());
+        units.find(|unit| unit.home.is_same(home))
     }
 
     /// Returns an error message with the remedy if the unit's directory has no configuration, not even one that
@@ -115,7 +114,7 @@ impl SystemdUnit {
 
     /// The user whose instance of systemd has this unit, unless that is the one who runs this command.
     fn other_user(&self) -> Option<Account> {
-        Account::named(self.user.as_ref().filter(|_| self.is_foreign())?)
+        if self.is_foreign() { Account::named(self.user.as_ref()?) } else { None }
     }
 
     /// The `systemctl` command line for `verb`, as the user would have to run it.
@@ -142,24 +141,17 @@ impl SystemdUnit {
             command.uid(user.uid).gid(user.gid).env_remove("DBUS_SESSION_BUS_ADDRESS");
             command.env("XDG_RUNTIME_DIR", format!("/run/user/{}", user.uid));
         }
-        let done = command.args(arguments).output().context("cannot run systemctl")?;
-        let error = String::from_utf8_lossy(&done.stderr);
-        ensure!(
-            done.status.success(),
-            "`systemctl {}` has failed: {}",
-            arguments.join(" "),
-            error.trim()
-        );
-        Ok(String::from_utf8_lossy(&done.stdout).into_owned())
+        let output = command.args(arguments).output().context("cannot run systemctl")?;
+        let error = String::from_utf8_lossy(&output.stderr);
+        let line = arguments.join(" ");
+        ensure!(output.status.success(), "`systemctl {line}` has failed: {}", error.trim());
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
     pub fn state(&self) -> Result<UnitState> {
-        let shown = self.systemctl(&[
-            "show",
-            "--property=SubState,MainPID,StatusText,NRestarts",
-            &self.name,
-        ])?;
-        let values = BTreeMap::from_iter(shown.lines().filter_map(|line| line.split_once('=')));
+        let properties = "--property=SubState,MainPID,StatusText,NRestarts";
+        let printed = self.systemctl(&["show", properties, &self.name])?;
+        let values = BTreeMap::from_iter(printed.lines().filter_map(|line| line.split_once('=')));
         let value = |name| values.get(name).copied().unwrap_or_default();
         Ok(UnitState {
             is_running: matches!(value("SubState"), "start" | "running" | "reload"),

@@ -41,7 +41,6 @@ pub struct Args {
     force: bool,
 }
 
-/// The result of replacing the CA.
 struct Replacement {
     authority: AuthorityStatus,
     /// The members that need a new invitation.
@@ -66,17 +65,17 @@ fn replace(client: &Client, force: bool) -> Result<Replacement, Failure> {
         );
     }
     let old = authority.fingerprint.clone();
-    let mut shown = String::new();
-    let mut since = Instant::now();
+    let mut printed_step = String::new();
+    let mut step_began = Instant::now();
     let is_done = |authority: &AuthorityStatus| {
         let is_certified = authority.not_certified.iter().all(|name| left_behind.contains(name));
         authority.fingerprint != old
             && if left_behind.is_empty() { !authority.changing } else { is_certified }
     };
     while !is_done(&authority) {
-        if since.elapsed() > STEP_MAX {
+        if step_began.elapsed() > STEP_MAX {
             return Err(Failure::Unknown(format!(
-                "the change continues when all members are running: {shown}. See `packmaster ctl authority`"
+                "the change continues when all members are running: {printed_step}. See `packmaster ctl authority`"
             )));
         }
         std::thread::sleep(POLL);
@@ -88,10 +87,10 @@ fn replace(client: &Client, force: bool) -> Result<Replacement, Failure> {
             }
             Err(_) => {}
         }
-        if authority.changing && left_behind.is_empty() && step(&authority) != shown {
-            shown = step(&authority);
-            since = Instant::now();
-            errln!("{shown}");
+        if authority.changing && left_behind.is_empty() && step(&authority) != printed_step {
+            printed_step = step(&authority);
+            step_began = Instant::now();
+            errln!("{printed_step}");
         }
     }
     let withdrawn = open.into_iter().map(|invitation| invitation.name).collect();
@@ -124,7 +123,7 @@ fn revoke(client: &Client, name: &str, force: bool) -> Result<CtlOutput, Failure
         if has_key { "within a minute" } else { "only when a member with the CA key runs again" };
     let text =
         format!("All certificates of {} are revoked. The nodes refuse them {when}.", quoted(name));
-    Ok(CtlOutput { json: serde_json::json!({"outcome": "done", "message": text}), text, code: 0 })
+    Ok(CtlOutput::from_message(text))
 }
 
 pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {

@@ -89,17 +89,17 @@ fn begin_archive_again(client: &Client, url: &str) -> Result<CtlOutput, Failure>
 }
 
 fn show(client: &Client) -> Result<CtlOutput, Failure> {
-    let shown: ConfigListing = client.read(Ask::ConfigShow(admin::ConfigShow {}))?;
-    let text = table(&shown, Table::new().width().unwrap_or(WIDTH)).to_string();
-    let json = serde_json::to_value(&shown).expect("settings are always representable");
+    let listing: ConfigListing = client.read(Ask::ConfigShow(admin::ConfigShow {}))?;
+    let text = table(&listing, Table::new().width().unwrap_or(WIDTH)).to_string();
+    let json = serde_json::to_value(&listing).expect("settings are always representable");
     Ok(CtlOutput { text, json, code: 0 })
 }
 
-fn table(shown: &ConfigListing, width: u16) -> Table {
+fn table(listing: &ConfigListing, width: u16) -> Table {
     let mut table = Table::new();
     table.load_preset(NOTHING).set_content_arrangement(ContentArrangement::Dynamic);
     table.set_width(width).set_header(["setting", "value", "unit", "meaning"]);
-    for setting in &shown.settings {
+    for setting in &listing.settings {
         table.add_row([&setting.name, &readable(setting), &setting.unit, &setting.help]);
     }
     table

@@ -14,8 +14,8 @@ still needs are kept too. A node that is short of disk space removes older gener
 Example: packmaster ctl generations";
 
 pub(super) fn run(client: &Client) -> Result<CtlOutput, Failure> {
-    let told: GenerationListing = client.read(Verb::Generations(admin::Generations {}))?;
-    let text = render::generations(&told).trim_end().to_owned();
-    let json = serde_json::to_value(&told).expect("generations are always representable");
+    let listing: GenerationListing = client.read(Verb::Generations(admin::Generations {}))?;
+    let text = render::generations(&listing).trim_end().to_owned();
+    let json = serde_json::to_value(&listing).expect("generations are always representable");
     Ok(CtlOutput { text, json, code: 0 })
 }

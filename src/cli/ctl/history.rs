@@ -59,7 +59,7 @@ pub(super) fn run(
         let older =
             history.decisions.iter().take_while(|decision| time_of(decision) < Some(since)).count();
         if older == 0 {
-            tell_of_gap(&history, 0);
+            warn_if_decisions_dropped(&history, 0);
         }
         history.decisions.drain(..older);
     }
@@ -110,7 +110,7 @@ fn commits(client: &Client, since_us: u64) -> Result<CtlOutput, Failure> {
 fn follow(
     client: &Client,
     mut new: Vec<Decision>,
-    mut known: u64,
+    mut last_number: u64,
     output: OutputFormat,
 ) -> io::Result<()> {
     let mut is_lost = false;
@@ -118,7 +118,7 @@ fn follow(
     let mut nodes = client.nodes().to_vec();
     loop {
         for decision in new.drain(..) {
-            known = known.max(decision.number);
+            last_number = last_number.max(decision.number);
             try_print(&match output {
                 OutputFormat::Json => serde_json::to_string(&decision)?,
                 OutputFormat::Table => format!(
@@ -137,9 +137,9 @@ fn follow(
         let was_lost = std::mem::replace(&mut is_lost, answer.is_err());
         match answer {
             Ok(history) => {
-                tell_of_gap(&history, known);
+                warn_if_decisions_dropped(&history, last_number);
                 new.extend(
-                    history.decisions.into_iter().filter(|decision| decision.number > known),
+                    history.decisions.into_iter().filter(|decision| decision.number > last_number),
                 );
             }
             Err(failure) if !was_lost => errln!("packmaster ctl: {failure}\nStill following."),
@@ -148,9 +148,11 @@ fn follow(
     }
 }
 
-fn tell_of_gap(history: &History, known: u64) {
-    if let Some(oldest) = history.decisions.first().filter(|decision| decision.number > known + 1) {
-        errln!("decisions {} to {} are no longer kept", known + 1, oldest.number - 1);
+fn warn_if_decisions_dropped(history: &History, last_number: u64) {
+    if let Some(oldest) =
+        history.decisions.first().filter(|decision| decision.number > last_number + 1)
+    {
+        errln!("decisions {} to {} are no longer kept", last_number + 1, oldest.number - 1);
     }
 }
 

@@ -11,7 +11,7 @@ use packmaster_server::enrolment::issuer::NewInvitation;
 use packmaster_server::enrolment::ledger::InvitationRow;
 use packmaster_server::enrolment::token::certified_role;
 use packmaster_server::errln;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::CtlOutput;
 use crate::client::{Client, Failure, refused};
@@ -62,7 +62,6 @@ pub struct Args {
     withdraw: Option<String>,
 }
 
-/// The role that an invitation grants.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 enum Role {
     Voter,
@@ -111,7 +110,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     if let Some(name) = &args.withdraw {
         order(client, Kind::Withdraw(name.clone()))?;
         let text = format!("the invitation for {} is withdrawn", quoted(name));
-        return Ok(CtlOutput { json: json!({"outcome": "done", "message": text}), text, code: 0 });
+        return Ok(CtlOutput::from_message(text));
     }
     let invite = Invite {
         role: args.role().into(),
@@ -123,13 +122,11 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     let NewInvitation { token, name, role, address, .. } =
         serde_json::from_value(json.clone()).map_err(refused)?;
     let within = humantime::format_duration(args.expires_in);
+    let is_administrator = certified_role(args.role()).is_administrator();
+    let hint = if is_administrator { "" } else { " Add --service to run it under systemd." };
     errln!(
-        "This invites {name} ({role}). Run the command below within {within}, on one host\nthat can reach {address}.{}",
-        if certified_role(args.role()).is_administrator() {
-            ""
-        } else {
-            " Add --service to run it under systemd."
-        }
+        "This invites {name} ({role}). Run the command below within {within}, on one host\nthat can reach {address}.\
+         {hint}"
     );
     let text = format!("packmaster join {token}");
     json["command"] = text.clone().into();
@@ -140,13 +137,8 @@ fn list(client: &Client) -> Result<CtlOutput, Failure> {
     let json = order(client, Kind::List(List {}))?;
     let all: Vec<InvitationRow> = serde_json::from_value(json.clone()).map_err(refused)?;
     let mut table = comfy_table::Table::new();
-    table.load_preset(comfy_table::presets::NOTHING).set_header([
-        "name",
-        "role",
-        "state",
-        "expires",
-        "invited by",
-    ]);
+    table.load_preset(comfy_table::presets::NOTHING);
+    table.set_header(["name", "role", "state", "expires", "invited by"]);
     for InvitationRow { name, role, state, expires, asked_by } in all {
         table.add_row([name, role, state, expires.unwrap_or_default(), asked_by]);
     }

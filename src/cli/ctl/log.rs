@@ -135,11 +135,8 @@ fn sources(client: &Client, args: &Args) -> Result<Vec<NodeLogReader>, Failure> 
         Ok(status) => status,
         // Only the status, which has the nodes' names, needs a working core. The logs can be read without it.
         Err(_) if args.target.is_none() => {
-            return Ok(client
-                .nodes()
-                .iter()
-                .map(|address| source(address, client.only(address)))
-                .collect());
+            let addresses = client.nodes().iter();
+            return Ok(addresses.map(|address| source(address, client.only(address))).collect());
         }
         Err(failure) => return Err(failure),
     };

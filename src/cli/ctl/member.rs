@@ -24,7 +24,6 @@ use super::{CtlOutput, POLL, done};
 use crate::client::{Client, Failure, unknown};
 use crate::tools::word_of;
 
-/// Shortest time between two lines of progress.
 const SHOW_EVERY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Subcommand)]
@@ -199,7 +198,6 @@ pub(super) fn run(
     verb: &Verb,
     certificate: Option<&Path>,
 ) -> Result<CtlOutput, Failure> {
-    let has_settled = |row: Option<&NodeStatus>| row.is_some_and(NodeStatus::has_its_role);
     match verb {
         Verb::List => list(client),
         Verb::Add(AddArgs { common, peer, role }) => {
@@ -214,6 +212,10 @@ pub(super) fn run(
         Verb::Remove(args) => remove(client, args, certificate),
         Verb::Replace(args) => replace(client, args, certificate),
     }
+}
+
+fn has_settled(row: Option<&NodeStatus>) -> bool {
+    row.is_some_and(NodeStatus::has_its_role)
 }
 
 fn remove(
@@ -274,17 +276,14 @@ fn replace(
         let set = admin::SetMember { node, dry_run, force: false, reason, change };
         let mut moved = request(client, Request::SetMember(set), false)?;
         if dry_run {
-            moved
-                .message
-                .push_str(". Its disk can be checked only when the nodes connect to that address");
+            moved.message +=
+                ". Its disk can be checked only when the nodes connect to that address";
             return Ok(done(moved));
         }
         errln!("{} has the address {peer}; waiting for its new disk", common.node);
     }
     let reply = request(client, Request::ReplaceDisk(replace), peer.is_some() || common.wait)?;
-    let mut answer = follow(client, common, reply, "is in sync on its new disk", |row| {
-        row.is_some_and(NodeStatus::has_its_role)
-    })?;
+    let mut answer = follow(client, common, reply, "is in sync on its new disk", has_settled)?;
     if !dry_run
         && let Some(text) = revocation::revoke_old_disk(client, &common.node, &before, certificate)
     {
@@ -295,26 +294,26 @@ fn replace(
 }
 
 fn set(client: &Client, args: &SetArgs) -> Result<CtlOutput, Failure> {
-    let SetArgs { common, change: asked, force } = args;
+    let SetArgs { common, change: wanted, force } = args;
     let new = MemberChange {
-        name: asked.name.clone(),
-        role: asked.role.map(word_of),
-        priority: asked.priority,
-        may_be_master: asked.may_be_master.map(|choice| choice == YesOrNo::Yes),
-        peer: asked.peer.clone(),
-        durus: asked.durus.as_ref().map(DurusAddress::to_string),
-        http: asked.http.clone(),
+        name: wanted.name.clone(),
+        role: wanted.role.map(word_of),
+        priority: wanted.priority,
+        may_be_master: wanted.may_be_master.map(|choice| choice == YesOrNo::Yes),
+        peer: wanted.peer.clone(),
+        durus: wanted.durus.as_ref().map(DurusAddress::to_string),
+        http: wanted.http.clone(),
     };
     let (node, dry_run, reason) = common.fields();
     let set = admin::SetMember { node, dry_run, force: *force, reason, change: Some(new) };
-    let node = asked.name.as_ref().unwrap_or(&common.node).clone();
+    let node = wanted.name.as_ref().unwrap_or(&common.node).clone();
     let common = &MemberChangeArgs { node, ..common.clone() };
     let reply = request(client, Request::SetMember(set), false)?;
     follow(client, common, reply, "is changed, and in sync", |row| {
         row.is_some_and(|row| {
             let has_role =
-                asked.role.is_none_or(|role| (role == Role::Learner) == row.is(NodeRole::Learner));
-            let is_there = asked.peer.as_ref().is_none_or(|peer| row.addresses.peer == *peer);
+                wanted.role.is_none_or(|role| (role == Role::Learner) == row.is(NodeRole::Learner));
+            let is_there = wanted.peer.as_ref().is_none_or(|peer| row.addresses.peer == *peer);
             has_role && is_there && row.has_its_role()
         })
     })
@@ -333,32 +332,32 @@ fn follow(
         return Ok(answer);
     }
     errln!("{}", answer.text);
-    let mut heard = Instant::now();
-    let mut shown = Instant::now();
-    let mut last = String::new();
+    let mut last_reply_time = Instant::now();
+    let mut last_print_time = Instant::now();
+    let mut last_line = String::new();
     let mut disk_checked = Instant::now();
     loop {
         if let Ok(status) = client.status() {
             let row = status.node(node);
             if is_complete(row) {
-                let text = format!("{node} {complete}");
-                let json = serde_json::json!({"outcome": "done", "message": text});
-                return Ok(CtlOutput { text, json, code: 0 });
+                return Ok(CtlOutput::from_message(format!("{node} {complete}")));
             }
             let is_silent = row.is_some_and(|row| !row.answering && !row.is(NodeRole::Leaving));
             if is_silent && disk_checked.elapsed() >= SHOW_EVERY {
                 refuse_new_disk(client, node)?;
                 disk_checked = Instant::now();
             }
-            heard = Instant::now();
+            last_reply_time = Instant::now();
             let line = row.map(|row| progress(row, &status));
-            if let Some(line) = line.filter(|line| *line != last && shown.elapsed() >= SHOW_EVERY) {
+            if let Some(line) =
+                line.filter(|line| *line != last_line && last_print_time.elapsed() >= SHOW_EVERY)
+            {
                 errln!("{line}");
-                shown = heard;
-                last = line;
+                last_print_time = last_reply_time;
+                last_line = line;
             }
         }
-        if heard.elapsed() > client.timeout().max(Duration::from_secs(1)) {
+        if last_reply_time.elapsed() > client.timeout().max(Duration::from_secs(1)) {
             return Err(unknown("No node has answered for too long."));
         }
         std::thread::sleep(POLL);

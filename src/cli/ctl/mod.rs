@@ -41,9 +41,9 @@ use std::time::Duration;
 use packmaster_proto::admin::AdminReply;
 pub use packmaster_server::config::OutputFormat;
 use packmaster_server::errln;
-
 use packmaster_server::system::fail;
 pub use pause::member_as_argument;
+use serde_json::json;
 
 use self::options::Options;
 pub use crate::client::{self, Failure};
@@ -187,13 +187,19 @@ impl CtlOutput {
     fn silent() -> CtlOutput {
         CtlOutput::default()
     }
+
+    /// The answer of a command that has succeeded, and has only a message.
+    fn from_message(text: String) -> CtlOutput {
+        CtlOutput { json: json!({"outcome": "done", "message": text}), text, code: 0 }
+    }
 }
 
 /// Runs the command, prints the result and returns the exit status.
 pub fn run(args: Args) -> ExitCode {
     let Args { options, verb } = args;
-    let (client, output) = match options.client() {
-        Ok(client) => (client, options.output),
+    let output = options.output;
+    let client = match options.client() {
+        Ok(client) => client,
         Err(error) => return fail("packmaster ctl", error),
     };
     let is_for_people =
@@ -245,10 +251,8 @@ pub fn run(args: Args) -> ExitCode {
         Err(failure) => {
             errln!("packmaster ctl: {failure}");
             if output == OutputFormat::Json {
-                let told = failure.to_string();
-                print(
-                    &serde_json::json!({"outcome": failure.outcome(), "message": told}).to_string(),
-                );
+                let message = failure.to_string();
+                print(&json!({"outcome": failure.outcome(), "message": message}).to_string());
             }
             ExitCode::from(failure.code())
         }
@@ -258,7 +262,7 @@ pub fn run(args: Args) -> ExitCode {
 /// The answer of a command that only reports success.
 fn done(reply: AdminReply) -> CtlOutput {
     let data = serde_json::from_slice(&reply.json).unwrap_or(serde_json::Value::Null);
-    let json = serde_json::json!({"outcome": "done", "message": reply.message, "data": data});
+    let json = json!({"outcome": "done", "message": reply.message, "data": data});
     CtlOutput { text: reply.message, json, code: 0 }
 }
 

@@ -10,9 +10,8 @@ use packmaster_server::config::{
 use packmaster_server::enrolment::renewal::renew_if_due;
 use packmaster_server::security::{PemFilePaths, TlsOption};
 
-use crate::client::{Client, nearest};
+use crate::client::{Client, is_unix_socket, nearest};
 
-/// The peer ports of a playground.
 const PLAYGROUND: &str = "127.0.0.1:3972,127.0.0.1:3973,127.0.0.1:3974";
 /// The socket of a node that systemd has started on this host (see `peers::host_socket`).
 const HOST_SOCKET: &str = "/run/packmaster/ctl.sock";
@@ -61,38 +60,37 @@ impl Options {
         if !given.is_empty() {
             return Ok(given);
         }
-        Ok(match nearest::of_working_directory()? {
-            near if !near.is_empty() => near,
-            _ if Path::new(HOST_SOCKET).exists() => vec![HOST_SOCKET.to_owned()],
-            _ => Some(nearest::of_host()?)
-                .filter(|found| !found.is_empty())
-                .unwrap_or_else(|| peer_addresses(&[PLAYGROUND.to_owned()])),
-        })
+        let near = nearest::of_working_directory()?;
+        if !near.is_empty() {
+            return Ok(near);
+        }
+        if Path::new(HOST_SOCKET).exists() {
+            return Ok(vec![HOST_SOCKET.to_owned()]);
+        }
+        let on_host = nearest::of_host()?;
+        Ok(if on_host.is_empty() { peer_addresses(&[PLAYGROUND.to_owned()]) } else { on_host })
     }
 }
 
 /// Validates a list of addresses. It may be empty, since PACKMASTER_NODES may be set but empty.
 fn checked_list(text: &str) -> anyhow::Result<String> {
-    let addresses = peer_addresses(&[text.to_owned()]);
-    addresses
-        .iter()
-        .filter(|address| !address.starts_with(['/', '@']))
-        .try_for_each(|address| peer_address(address).map(drop))?;
+    for address in peer_addresses(&[text.to_owned()]).iter().filter(|one| !is_unix_socket(one)) {
+        peer_address(address)?;
+    }
     Ok(text.to_owned())
 }
 
 pub(super) fn peer_address(text: &str) -> anyhow::Result<String> {
-    let address =
-        Some(with_port(text, PEER_PORT)).filter(|address| host_and_port(address).is_some());
-    address.ok_or_else(|| {
-        anyhow::anyhow!(
-            "not HOST:PORT, such as db1:3972 or [fd00::1]:3972 (`peer` in the node's configuration)"
-        )
-    })
+    let address = with_port(text, PEER_PORT);
+    anyhow::ensure!(
+        host_and_port(&address).is_some(),
+        "not HOST:PORT, such as db1:3972 or [fd00::1]:3972 (`peer` in the node's configuration)"
+    );
+    Ok(address)
 }
 
 pub(super) fn http_address(text: &str) -> anyhow::Result<String> {
-    let address =
-        Some(with_port(text, HTTP_PORT)).filter(|address| host_and_port(address).is_some());
-    address.ok_or_else(|| anyhow::anyhow!("not HOST:PORT, such as db1:4972"))
+    let address = with_port(text, HTTP_PORT);
+    anyhow::ensure!(host_and_port(&address).is_some(), "not HOST:PORT, such as db1:4972");
+    Ok(address)
 }

@@ -100,9 +100,7 @@ impl OrphanFileOnNode {
     }
 
     fn read(&self, client: &Client, offset: u64, len: u32) -> Result<Vec<u8>, Failure> {
-        let file = 0;
-        let orphan = self.name.clone();
-        let read = Ask::ReadFile(ReadFile { file, offset, len, orphan });
+        let read = Ask::ReadFile(ReadFile { file: 0, offset, len, orphan: self.name.clone() });
         Ok(client.only(&self.address).look(read)?.data.into())
     }
 
@@ -113,7 +111,6 @@ impl OrphanFileOnNode {
         Ok(self)
     }
 
-    /// The bytes of the transactions that were cut off.
     fn transactions(&self, client: &Client, cut: &OrphanFileHeader) -> Result<Vec<u8>, Failure> {
         let mut bytes = Vec::new();
         while cut.header + (bytes.len() as u64) < self.len {
@@ -173,9 +170,7 @@ fn list(client: &Client) -> Result<CtlOutput, Failure> {
     } else {
         table.trim_fmt()
     };
-    for trouble in &troubles {
-        let _ = write!(text, "\n{trouble}");
-    }
+    text.extend(troubles.iter().map(|trouble| format!("\n{trouble}")));
     let row = |orphan: &OrphanFileOnNode| {
         json!({
             "node": orphan.node, "name": orphan.short(), "bytes": orphan.len, "kept_at": time(orphan),
@@ -192,9 +187,10 @@ fn find(client: &Client, name: &str) -> Result<(OrphanFileOnNode, OrphanFileHead
     let wanted = name.strip_prefix(FOLDER).unwrap_or(name);
     let (orphans, troubles) = all(client)?;
     let Some(orphan) = orphans.into_iter().find(|orphan| orphan.short() == wanted) else {
-        let told = troubles.into_iter().map(|trouble| format!("\n{trouble}")).collect::<String>();
+        let unreachable =
+            troubles.into_iter().map(|trouble| format!("\n{trouble}")).collect::<String>();
         return Err(Failure::Refused(format!(
-            "no node has {wanted}; next: packmaster ctl orphans list{told}"
+            "no node has {wanted}; next: packmaster ctl orphans list{unreachable}"
         )));
     };
     let mut orphan = orphan.with_header(client)?;
@@ -228,11 +224,9 @@ fn show(client: &Client, name: &str) -> Result<CtlOutput, Failure> {
             TransactionKind::Seal(_) => "a seal",
             TransactionKind::Commit => "a commit of",
         };
-        let objects: Vec<(u64, String)> = tx
-            .records
-            .iter()
-            .map(|at| (at.oid.0, class_of(at.record(bytes)).unwrap_or_default()))
-            .collect();
+        let objects = Vec::from_iter(
+            tx.records.iter().map(|at| (at.oid.0, class_of(at.record(bytes)).unwrap_or_default())),
+        );
         let time = rfc3339(tx.meta.time_us).unwrap_or_default();
         let named: Vec<String> =
             objects.iter().map(|(oid, class)| format!("{oid} ({class})")).collect();
@@ -303,12 +297,8 @@ impl OrphanedTailSource {
         let fits = |file: &FileOffer| {
             u64::from(file.id & !STALE_FILE) == cut.generation && file.len >= cut.after.1
         };
-        let file = files.into_iter().find(fits).ok_or_else(|| {
-            SourceError::Refused(format!(
-                "does not have generation {} up to the cut",
-                cut.generation
-            ))
-        })?;
+        let why = format!("does not have generation {} up to the cut", cut.generation);
+        let file = files.into_iter().find(fits).ok_or(SourceError::Refused(why))?;
         Ok(OrphanedTailSource { node, file, cut: cut.after.1, tail: tail.to_vec() })
     }
 }

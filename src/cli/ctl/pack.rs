@@ -68,11 +68,10 @@ struct PackProgressWatcher {
     before: Status,
     /// Number of the newest decision seen so far. A status with a lower number is out of date.
     decisions: u64,
-    /// The time at which a status last reported on the pack.
     news: Instant,
-    shown: String,
+    last_text: String,
     /// The time at which the last progress line was printed. Used only if there is no terminal.
-    said: Instant,
+    last_line_time: Instant,
     bar: ProgressBar,
 }
 
@@ -81,7 +80,14 @@ impl PackProgressWatcher {
         let bar = ProgressBar::new_spinner().with_style(style("{msg}"));
         let decisions = before.decisions;
         let now = Instant::now();
-        PackProgressWatcher { before, decisions, news: now, shown: String::new(), said: now, bar }
+        PackProgressWatcher {
+            before,
+            decisions,
+            news: now,
+            last_text: String::new(),
+            last_line_time: now,
+            bar,
+        }
     }
 
     fn until_settled(&mut self, client: &Client) -> Result<CtlOutput, Failure> {
@@ -110,12 +116,12 @@ impl PackProgressWatcher {
             return Ok(None);
         }
         if let Some(who) = &now.pack_again {
-            self.say(&format!(
+            self.print_message(&format!(
                 "cancelled by an election; it starts again automatically (asked for by {who})"
             ));
             return Ok(None);
         }
-        let generation = generation(now);
+        let generation = now.generation_number();
         if generation > generation_of(&self.before) || now.decisions == self.before.decisions {
             // The new master is about to open, or the start of the pack is about to be decided.
             return Ok(None);
@@ -126,14 +132,14 @@ impl PackProgressWatcher {
     /// Whether the new generation is current, its master serving, and its file in use.
     fn is_switched(&self, now: &Status) -> bool {
         let wanted = generation_of(&self.before) + 1;
-        let master = now.master.as_deref().and_then(|name| now.node(name));
-        generation(now) >= wanted && master.is_some_and(|row| row.generation >= wanted)
+        now.generation_number() >= wanted
+            && now.master_node().is_some_and(|row| row.generation >= wanted)
     }
 
     fn success(&self, client: &Client, now: &Status) -> CtlOutput {
         let old = file_bytes(&self.before);
         let new = file_bytes(now);
-        let generation = generation(now);
+        let generation = now.generation_number();
         let waited_ms = clients_waited_ms(client, now.epoch);
         let mut text = format!(
             "generation {generation} is current (epoch {}): the file was {} and is {}",
@@ -141,13 +147,10 @@ impl PackProgressWatcher {
             bytes(old),
             bytes(new)
         );
-        let how = how_it_went(client);
-        if let Some(how) = &how {
-            text.push_str(&format!("; {how}"));
-        }
-        if let Some(waited_ms) = waited_ms {
-            text.push_str(&format!("; clients waited {} for the switch", milliseconds(waited_ms)));
-        }
+        let how = newest_pack_durations(client);
+        text.extend(how.as_ref().map(|how| format!("; {how}")));
+        let waited = waited_ms.map(milliseconds);
+        text.extend(waited.map(|waited| format!("; clients waited {waited} for the switch")));
         let json = serde_json::json!({
             "outcome": "done", "message": text, "generation": generation, "epoch": now.epoch,
             "file_bytes_before": old, "file_bytes": new, "clients_waited_ms": waited_ms, "how": how
@@ -160,8 +163,9 @@ impl PackProgressWatcher {
         let history = client.history(0).ok()?;
         let since = self.before.decisions;
         let newest_first = history.decisions.into_iter().rev();
-        let cancel =
-            newest_first.filter(|told| told.number > since).find(|told| told.is_pack_cancel())?;
+        let cancel = newest_first
+            .filter(|decision| decision.number > since)
+            .find(|decision| decision.is_pack_cancel())?;
         let (ended, start) = if cancel.asked_by == AUTOMATIC {
             ("has failed", "Fix the cause, and start")
         } else {
@@ -187,48 +191,43 @@ impl PackProgressWatcher {
             return;
         }
         let phases: Vec<&str> = pack.nodes.iter().map(|node| node.phase.as_str()).collect();
-        let shown = format!("{} {}", pack.phase, phases.join(" "));
-        if self.shown != shown || self.said.elapsed() >= LINE_EVERY {
-            self.shown = shown;
-            self.said = Instant::now();
+        let last_text = format!("{} {}", pack.phase, phases.join(" "));
+        if self.last_text != last_text || self.last_line_time.elapsed() >= LINE_EVERY {
+            self.last_text = last_text;
+            self.last_line_time = Instant::now();
             errln!("{}: {}", pack.phase, render::pack_nodes_line(pack));
         }
     }
 
-    fn say(&mut self, text: &str) {
+    fn print_message(&mut self, text: &str) {
         self.news = Instant::now();
-        if self.shown == text {
+        if self.last_text == text {
             return;
         }
-        self.shown = text.to_owned();
+        self.last_text = text.to_owned();
         if self.bar.is_hidden() {
             errln!("{text}");
         } else {
-            self.bar.set_message(self.shown.clone());
+            self.bar.set_message(self.last_text.clone());
         }
     }
 }
 
 /// The summary of the newest pack, such as "mark 1.2 s, build 8.0 s, ...".
-fn how_it_went(client: &Client) -> Option<String> {
+fn newest_pack_durations(client: &Client) -> Option<String> {
     let history = client.history(0).ok()?;
     let newest =
         history.decisions.iter().rfind(|decision| decision.kind() == DecisionKind::Generation)?;
     pack_step_durations(&newest.why).map(str::to_owned)
 }
 
-fn generation(status: &Status) -> u64 {
-    status.generation.as_ref().map_or(0, |generation| generation.number)
-}
-
 /// The generation before the pack. If the pack was already running, its record says which one that was.
 fn generation_of(before: &Status) -> u64 {
-    before.pack.as_ref().map_or_else(|| generation(before), |pack| pack.generation - 1)
+    before.pack.as_ref().map_or_else(|| before.generation_number(), |pack| pack.generation - 1)
 }
 
 fn file_bytes(status: &Status) -> u64 {
-    let master = status.master.as_deref().and_then(|name| status.node(name));
-    master.map_or(0, |row| row.disk.file_bytes)
+    status.master_node().map_or(0, |row| row.disk.file_bytes)
 }
 
 #[cfg(test)]

@@ -61,9 +61,9 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     }
     // Other nodes may learn of the change a moment later than the leader, so ctl waits until a status shows it. A
     // target that lacks much data catches up first. ctl waits as long as the leader reports progress.
-    let mut heard = started;
-    let mut said = false;
-    while heard.elapsed() < client.timeout() {
+    let mut last_progress = started;
+    let mut has_printed_notice = false;
+    while last_progress.elapsed() < client.timeout() {
         // An immediate status request would arrive in the middle of the election, and prolong it.
         std::thread::sleep(POLL);
         if let Ok(now) = client.status() {
@@ -71,8 +71,9 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
                 return Ok(answer);
             }
             if let Some(promote) = ours(args, &before, &now) {
-                heard = Instant::now();
-                if !std::mem::replace(&mut said, true) {
+                last_progress = Instant::now();
+                if !has_printed_notice {
+                    has_printed_notice = true;
                     let lacks = match promote.lacks_bytes {
                         0 => "is not in sync yet".to_owned(),
                         bytes => format!("lacks {bytes} bytes of the master's file"),
@@ -101,7 +102,8 @@ fn settled(
     before: &Status,
     now: &Status,
 ) -> Result<Option<CtlOutput>, Failure> {
-    let Some(master) = now.master.as_deref().filter(|_| now.epoch > before.epoch) else {
+    let new_master = if now.epoch > before.epoch { now.master.as_deref() } else { None };
+    let Some(master) = new_master else {
         let called_off = ours(args, before, now).and_then(|promote| promote.called_off.as_ref());
         return match called_off {
             None => Ok(None),
@@ -121,9 +123,7 @@ fn settled(
     }
     let waited_ms = clients_waited_ms(client, now.epoch);
     let mut text = format!("{master} is master (epoch {})", now.epoch);
-    if let Some(waited_ms) = waited_ms {
-        text.push_str(&format!("; clients waited {}", milliseconds(waited_ms)));
-    }
+    text.extend(waited_ms.map(|ms| format!("; clients waited {}", milliseconds(ms))));
     let json = serde_json::json!({
         "outcome": "done", "message": text, "master": master, "epoch": now.epoch, "clients_waited_ms": waited_ms
     });
@@ -134,8 +134,8 @@ fn settled(
 pub(super) fn clients_waited_ms(client: &Client, epoch: u64) -> Option<f64> {
     let history = client.history(0).ok()?;
     let newest_first = history.decisions.into_iter().rev();
-    let opened = newest_first.filter(|told| told.is_opened() && told.epoch == epoch);
-    opened.filter_map(|told| told.clients_waited_ms).next()
+    let opened = newest_first.filter(|decision| decision.is_opened() && decision.epoch == epoch);
+    opened.filter_map(|decision| decision.clients_waited_ms).next()
 }
 
 #[cfg(test)]

@@ -44,11 +44,8 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
         node.name,
         quoted(&file)
     );
-    Ok(CtlOutput {
-        text,
-        json: serde_json::json!({"outcome": "done", "file": file, "bytes": bytes}),
-        code: 0,
-    })
+    let json = serde_json::json!({"outcome": "done", "file": file, "bytes": bytes});
+    Ok(CtlOutput { text, json, code: 0 })
 }
 
 pub(super) fn member<'a>(status: &'a Status, name: &str) -> Result<&'a NodeStatus, Failure> {

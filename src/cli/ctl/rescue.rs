@@ -7,8 +7,6 @@
 
 mod search;
 
-use std::fmt::Write;
-
 use packmaster_core::admin::shell::quoted;
 use packmaster_core::datadir::rescue;
 use packmaster_core::datadir::survivor::{StoppedNodeFiles, Survivor, SurvivorRunState};
@@ -71,10 +69,10 @@ fn show(found: &SearchResult) -> Result<CtlOutput, Failure> {
     let remains = &found.remains;
     let mut text = table(remains);
     if !found.missing.is_empty() {
-        let _ = write!(text, "\nno answer from {}", found.missing.join(", "));
+        text += &format!("\nno answer from {}", found.missing.join(", "));
     }
     for SilentNode { name, why, .. } in &found.unread {
-        let _ = write!(text, "\n{name} is running, but cannot be asked: {why}");
+        text += &format!("\n{name} is running, but cannot be asked: {why}");
     }
     let mut loss = serde_json::Value::Null;
     let mut next = None;
@@ -89,10 +87,8 @@ fn show(found: &SearchResult) -> Result<CtlOutput, Failure> {
             text += "\nThese nodes are a majority: the cluster continues when they are running. No rescue is needed.";
         }
         None if remains.best().is_some() => {
-            let _ = write!(
-                text,
-                "\nOnly a node that was removed from the cluster has data. {INSTEAD_OF_REMOVED}"
-            );
+            text += "\nOnly a node that was removed from the cluster has data. ";
+            text += INSTEAD_OF_REMOVED;
         }
         None => {
             text += "\n\
@@ -101,22 +97,18 @@ fn show(found: &SearchResult) -> Result<CtlOutput, Failure> {
         }
         Some(best) => {
             let lost = remains.loss(best, tip)?;
-            let _ = write!(
-                text,
-                "\n{} has the most data. If a new cluster is created from it, {}",
-                best.name,
-                lost.text()
-            );
+            let name = &best.name;
+            text += &format!("\n{name} has the most data. If a new cluster is created from it, ");
+            text += &lost.text();
             if !found.missing.is_empty() {
                 text += "\nMake sure that the missing nodes are gone: a node of version 0.2.0 also refuses connections \
                     while it verifies its file at the start.";
             }
             let command = command(remains, best, &lost);
             if let SurvivorRunState::Running { .. } = best.is {
-                let _ =
-                    write!(text, "\nStop {} first, and run this command on its host.", best.name);
+                text += &format!("\nStop {} first, and run this command on its host.", best.name);
             }
-            let _ = write!(text, "\nnext: {command}");
+            text += &format!("\nnext: {command}");
             loss = lost.json();
             next = Some(command);
         }
@@ -134,8 +126,7 @@ fn orphans_after(remains: &Survivors, seq: Seq) -> String {
     let mut text = String::new();
     for survivor in &remains.survivors {
         for (name, to) in survivor.orphans.iter().filter(|(_, to)| *to > seq) {
-            let _ = write!(
-                text,
+            text += &format!(
                 "\n{} has transactions up to seq {to} in {name}, which were cut off",
                 survivor.name
             );
@@ -253,6 +244,5 @@ fn apply(
          command that admits each of them.",
         chosen.name
     );
-    let json = json!({"outcome": "done", "message": text});
-    Ok(CtlOutput { text, json, code: 0 })
+    Ok(CtlOutput::from_message(text))
 }

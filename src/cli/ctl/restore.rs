@@ -72,17 +72,13 @@ pub struct Args {
 pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     if args.release {
         // The request has no source, so an older node refuses it.
-        return client
-            .change(Verb::Restore(Restore { release: true, ..Restore::default() }))
-            .map(done);
+        let release = Restore { release: true, ..Restore::default() };
+        return client.change(Verb::Restore(release)).map(done);
     }
     let interrupt = InterruptGuard::watch(!args.yes && io::stdin().is_terminal())?;
     // A dry run comes first, so that a refusal does not wait for the files to be read.
-    client.look(Verb::Restore(Restore {
-        source: Some(Default::default()),
-        dry_run: true,
-        release: false,
-    }))?;
+    let dry_run = Restore { source: Some(Default::default()), dry_run: true, release: false };
+    client.look(Verb::Restore(dry_run))?;
     args.at.check_clock(client)?;
     let mut planned = match (&args.from, args.at.moment()) {
         (Some(from), _) => plan_from(client, from, args, &interrupt)?,
@@ -110,12 +106,12 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     if !args.yes {
         confirm()?;
     }
-    let known = client.status()?.decisions;
+    let last_decision = client.status()?.decisions;
     interrupt.leftovers().command_reports = true;
     client
         .change(Verb::Restore(Restore { source: Some(planned.source()), ..Restore::default() }))?;
-    let (text, generation) =
-        follow(client, known, &interrupt).map_err(|failure| planned.with_way_out(failure))?;
+    let (text, generation) = follow(client, last_decision, &interrupt)
+        .map_err(|failure| planned.with_way_out(failure))?;
     json["generation"] = generation.into();
     json["message"] = text.clone().into();
     errln!(
@@ -131,22 +127,15 @@ fn plan_from(
     interrupt: &InterruptGuard,
 ) -> Result<PreparedRestore, Failure> {
     let place = from.strip_prefix("archive:").unwrap_or(from);
+    let moment = args.at.moment();
     if place == from && !place.contains("://") && !Path::new(place).is_dir() {
-        return PreparedRestore::of_file(
-            client,
-            Path::new(from),
-            args.at.moment(),
-            from,
-            None,
-            interrupt,
-        );
+        return PreparedRestore::of_file(client, Path::new(from), moment, from, None, interrupt);
     }
     let scratch =
         tempfile::tempdir().map_err(|error| refused(format!("cannot use TMPDIR: {error}")))?;
     interrupt.leftovers().scratch = Some(scratch.path().to_owned());
     let file: PathBuf = scratch.path().join("state.durus");
-    let restore_point =
-        RestorePoint { moment: args.at.moment(), up_to: args.up_to.clone(), with_older: false };
+    let restore_point = RestorePoint { moment, up_to: args.up_to.clone(), with_older: false };
     let summary = take_state("ctl", place, restore_point, &args.identity, &file)
         .map_err(|error| refused(error_text(&error)))?;
     PreparedRestore::of_file(client, &file, None, place, Some(&summary), interrupt)
@@ -170,22 +159,21 @@ fn confirm() -> Result<(), Failure> {
 /// Waits for the end of the first restore after decision `known`. Returns what the history says, and the generation.
 fn follow(
     client: &Client,
-    known: u64,
+    last_decision: u64,
     interrupt: &InterruptGuard,
 ) -> Result<(String, u64), Failure> {
-    let mut told = Instant::now();
-    let mut heard = Instant::now();
+    let mut last_print_time = Instant::now();
+    let mut master_last_seen = Instant::now();
     let mut is_cancelling = false;
     loop {
         match client.status().and_then(|status| Ok((client.history(0)?, status))) {
             Ok((history, status)) => {
-                let mut new = history.decisions.iter().filter(|decision| decision.number > known);
-                match new.find(|decision| {
-                    matches!(
-                        decision.kind(),
-                        DecisionKind::Restore | DecisionKind::RestoreCancelled
-                    )
-                }) {
+                let mut new =
+                    history.decisions.iter().filter(|decision| decision.number > last_decision);
+                let ends = [DecisionKind::Restore, DecisionKind::RestoreCancelled];
+                let end = new.find(|decision| ends.contains(&decision.kind()));
+                let has_opened = new.any(|decision| decision.is_opened());
+                match end {
                     Some(end) if end.kind() == DecisionKind::RestoreCancelled && is_cancelling => {
                         return Err(refused(
                             "the restore is cancelled, and the state is unchanged",
@@ -194,18 +182,15 @@ fn follow(
                     Some(end) if end.kind() == DecisionKind::RestoreCancelled => {
                         return Err(refused(format!("the state is unchanged: {}", end.why)));
                     }
-                    Some(end)
-                        if new.any(|decision| decision.is_opened()) && status.pack.is_none() =>
-                    {
-                        let generation =
-                            status.generation.map_or(0, |generation| generation.number);
+                    Some(end) if has_opened && status.pack.is_none() => {
                         if interrupt.is_signalled() {
                             errln!("too late to cancel: the restore has already taken effect");
                         }
-                        return Ok((format!("restored: {}", end.why), generation));
+                        return Ok((format!("restored: {}", end.why), status.generation_number()));
                     }
                     None if interrupt.is_signalled() && status.restoring.is_some() => {
-                        if !std::mem::replace(&mut is_cancelling, true) {
+                        if !is_cancelling {
+                            is_cancelling = true;
                             errln!(
                                 "cancelling the restore; if you interrupt this too, it may still take effect"
                             );
@@ -215,20 +200,20 @@ fn follow(
                     }
                     _ => {}
                 }
-                if let Some(pack) =
-                    status.pack.as_ref().filter(|_| told.elapsed() >= PROGRESS_EVERY)
+                if let Some(pack) = &status.pack
+                    && last_print_time.elapsed() >= PROGRESS_EVERY
                 {
                     errln!("{}", render::pack_nodes_line(pack));
-                    told = Instant::now();
+                    last_print_time = Instant::now();
                 }
                 if status.master.is_some() {
-                    heard = Instant::now();
+                    master_last_seen = Instant::now();
                 }
             }
-            Err(_) if heard.elapsed() < client.timeout() => {}
+            Err(_) if master_last_seen.elapsed() < client.timeout() => {}
             Err(failure) => errln!("packmaster ctl: {failure}"),
         }
-        if heard.elapsed() >= client.timeout() {
+        if master_last_seen.elapsed() >= client.timeout() {
             return Err(Failure::Unknown(
                 "the cluster has no master; `packmaster ctl history` will show whether the \
                 state was restored"

@@ -267,8 +267,9 @@ impl SalvageLossPreview {
 
     fn answer(&self, outcome: &str, text: String, next: Option<String>) -> CtlOutput {
         let mut json = self.json.clone();
-        (json["outcome"], json["message"], json["next"]) =
-            (json!(outcome), json!(text), json!(next));
+        json["outcome"] = json!(outcome);
+        json["message"] = json!(text);
+        json["next"] = json!(next);
         CtlOutput { text, json, code: 0 }
     }
 }

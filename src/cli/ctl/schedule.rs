@@ -22,15 +22,14 @@ pub struct PromoteScheduleArgs {
 impl PromoteScheduleArgs {
     /// The request that schedules or cancels a promote. `None` if the promote is to begin now.
     pub(super) fn request(&self, node: &str, dry_run: bool, reason: &str) -> Option<Verb> {
-        let at_wall_us = self.at.unwrap_or(0);
-        let cancel = self.cancel;
         let request = SchedulePromote {
             node: node.into(),
-            at_wall_us,
-            cancel,
+            at_wall_us: self.at.unwrap_or(0),
+            cancel: self.cancel,
             dry_run,
             reason: reason.into(),
         };
-        (self.at.is_some() || self.when_idle || cancel).then_some(Verb::SchedulePromote(request))
+        let is_scheduled = self.at.is_some() || self.when_idle || self.cancel;
+        is_scheduled.then_some(Verb::SchedulePromote(request))
     }
 }

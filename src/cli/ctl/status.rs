@@ -44,10 +44,8 @@ pub(super) fn of_host(why: String, shows_proxies: bool) -> Result<CtlOutput, Fai
     let stopped = nearest::stopped_here();
     // A ready proxy is no answer about a node, and may even belong to another cluster.
     let proxies = if nearest::is_node_near() { Vec::new() } else { local_proxies() };
-    if !stopped.is_empty() && proxies.is_empty() {
-        return Err(Failure::Unreachable(stopped.join("\n")));
-    }
     if proxies.is_empty() {
+        let why = if stopped.is_empty() { why } else { stopped.join("\n") };
         return Err(Failure::Unreachable(why));
     }
     stopped.iter().for_each(|sentence| errln!("{sentence}"));
@@ -57,11 +55,8 @@ pub(super) fn of_host(why: String, shows_proxies: bool) -> Result<CtlOutput, Fai
         return Err(Failure::Unreachable(note.to_owned()));
     }
     let text = String::from_iter(proxies.iter().map(|proxy| format!("{}\n", proxy.text))) + note;
-    let code = if proxies.iter().all(|proxy| proxy.is_ready) {
-        0
-    } else {
-        Failure::Unreachable(why).code()
-    };
+    let are_ready = proxies.iter().all(|proxy| proxy.is_ready);
+    let code = if are_ready { 0 } else { Failure::Unreachable(why).code() };
     Ok(CtlOutput { text, code, ..CtlOutput::silent() })
 }
 

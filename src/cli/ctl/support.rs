@@ -58,14 +58,9 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     }
     add("summary.txt", format!("{}\n{}\n", status.summary, missing.join("\n")).as_bytes())?;
     archive.finish().map_err(refused)?;
-    let has = if args.with_data {
-        "It contains data of objects"
-    } else {
-        "It contains no data of objects"
-    };
-    let text = format!("Saved {}. {has}.\n{}", args.to.display(), missing.join("\n"))
-        .trim_end()
-        .to_owned();
+    let data = if args.with_data { "data" } else { "no data" };
+    let mut text = format!("Saved {}. It contains {data} of objects.", args.to.display());
+    text += format!("\n{}", missing.join("\n")).trim_end();
     let json = serde_json::json!({"outcome": "done", "file": args.to.to_string_lossy(), "missing": missing});
     Ok(CtlOutput { text, json, code: 0 })
 }

@@ -57,16 +57,13 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     let mut missing = Vec::new();
     thread::scope(|scope| {
         let serving = status.nodes.iter().filter(|node| !node.is(NodeRole::Witness));
-        let asked: Vec<_> = serving.map(|node| (node, scope.spawn(|| ask(node)))).collect();
-        for (node, asked) in asked {
-            match asked.join().expect("a request does not panic") {
+        let threads: Vec<_> = serving.map(|node| (node, scope.spawn(|| ask(node)))).collect();
+        for (node, thread) in threads {
+            match thread.join().expect("a request does not panic") {
                 Ok(top) => tops.push(top),
                 Err(why) => {
-                    errln!(
-                        "{} is not counted: {}",
-                        node.name,
-                        printable(why.to_string().lines().next().unwrap_or_default())
-                    );
+                    let why = printable(why.to_string().lines().next().unwrap_or_default());
+                    errln!("{} is not counted: {why}", node.name);
                     missing.push(&node.name);
                 }
             }
@@ -119,11 +116,8 @@ fn text(tops: &[NodeActivityReport], objects: &[TopObject], rows: usize) -> Stri
             objects.iter().filter(|object| count(&object.counts) > 0).collect();
         hot.sort_by_key(|object| Reverse(count(&object.counts)));
         hot.into_iter().take(rows).map(|object| {
-            (
-                format!("oid {}", object.oid),
-                object.counts,
-                object.class.clone().unwrap_or("?".into()),
-            )
+            let class = object.class.clone().unwrap_or("?".into());
+            (format!("oid {}", object.oid), object.counts, class)
         })
     };
     out + &table("by conflicts", "class", by(|counts| counts.conflicts))

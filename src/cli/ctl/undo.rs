@@ -49,10 +49,8 @@ pub(super) fn run(client: &Client, &Args { seq, dry_run }: &Args) -> Result<CtlO
         compare(&mut undo, &mut session).map_err(unanswered)?;
     }
     if !undo.obstacles.is_empty() {
-        return Err(refused(format!(
-            "seq {seq} cannot be taken back:{}",
-            listed(undo.obstacles.into_values())
-        )));
+        let obstacles = listed(undo.obstacles.into_values());
+        return Err(refused(format!("seq {seq} cannot be taken back:{obstacles}")));
     }
     // Objects that the session has loaded keep their oids. Before the loads, a pack may have freed an oid for reuse.
     if client.status()?.generation.is_none_or(|now| now.number != undo.generation) {
@@ -62,11 +60,8 @@ pub(super) fn run(client: &Client, &Args { seq, dry_run }: &Args) -> Result<CtlO
     }
     let later = undo.later.len();
     if later > 0 {
-        errln!(
-            "warning: {later} later {} may depend on seq {seq}, and {} not taken back",
-            if later == 1 { "transaction" } else { "transactions" },
-            if later == 1 { "is" } else { "are" }
-        );
+        let (noun, verb) = if later == 1 { ("transaction", "is") } else { ("transactions", "are") };
+        errln!("warning: {later} later {noun} may depend on seq {seq}, and {verb} not taken back");
     }
     if !dry_run {
         commit(&undo, &mut session)?;
@@ -74,22 +69,21 @@ pub(super) fn run(client: &Client, &Args { seq, dry_run }: &Args) -> Result<CtlO
     let time = rfc3339(undo.time_us);
     let done = if dry_run { "would be" } else { "is" };
     let line = |(oid, object): (&Oid, &ObjectBeforeAndAfter)| {
-        format!(
-            "oid {oid}, {}: {}",
-            object.class(),
-            if object.before.is_some() { "as before" } else { "was new" }
-        )
+        let effect = if object.before.is_some() { "as before" } else { "was new" };
+        format!("oid {oid}, {}: {effect}", object.class())
     };
     let text = format!(
         "seq {seq} of {} {done} taken back:{}",
         time.as_deref().unwrap_or("an unknown time"),
         listed(undo.objects.iter().map(line))
     );
-    let objects = undo.objects.iter().map(|(oid,
-        object)| json!({"oid": oid.0, "class": object.class(), "was_new": object.before.is_none()}));
-    let json = json!({"outcome": "done", "dry_run": dry_run, "seq": seq, "time": time,
-        "objects": Vec::from_iter(objects),
-        "later_transactions": later});
+    let objects = undo.objects.iter().map(|(oid, object)| {
+        json!({"oid": oid.0, "class": object.class(), "was_new": object.before.is_none()})
+    });
+    let json = json!({
+        "outcome": "done", "dry_run": dry_run, "seq": seq, "time": time,
+        "objects": Vec::from_iter(objects), "later_transactions": later
+    });
     Ok(CtlOutput { text, json, code: 0 })
 }
 
@@ -105,12 +99,8 @@ fn compare(undo: &mut UndoAnalysis, session: &mut DurusClient<Stream>) -> std::i
     }
     for (oid, record) in &undo.relied_on {
         if session.load(oid.0)? != LoadResponse::Record(record) {
-            undo.obstacles.insert(
-                *oid,
-                format!(
-                    "oid {oid}, a node of the same BTree, has just been changed: repeat the command"
-                ),
-            );
+            let why = "a node of the same BTree, has just been changed: repeat the command";
+            undo.obstacles.insert(*oid, format!("oid {oid}, {why}"));
         }
     }
     for (oid, from) in &undo.referred {

@@ -35,7 +35,6 @@ struct UpgradeCheckReport {
     program: String,
     /// Whether the first node of `order` may be restarted with this program now.
     may_proceed: bool,
-    /// The reasons why the upgrade may not proceed.
     obstacles: Vec<String>,
     /// The nodes that run another version, in the best order.
     order: Vec<String>,
@@ -154,7 +153,6 @@ fn skips_a_release(one: &str, other: &str) -> bool {
     }
 }
 
-/// What is wrong with the cluster at present.
 fn trouble(status: &Status) -> Option<String> {
     if status.verdict != Verdict::Healthy {
         return Some(format!("{} Wait, or see `packmaster ctl status`.", status.summary));
@@ -179,7 +177,9 @@ fn render(check: &UpgradeCheckReport, status: &Status) -> String {
     for NodeVersionRow { name, role, version } in &check.nodes {
         text += &format!("\n{name:width$}  {role:8} {}", version.as_deref().unwrap_or("unknown"));
     }
-    if let Some(first) = check.order.first().filter(|_| check.may_proceed) {
+    if check.may_proceed
+        && let Some(first) = check.order.first()
+    {
         text += &format!(
             "\n\nOrder: {}. Install {program} on the host of {first}, restart that node, and run this check again.",
             check.order.join(", ")

@@ -15,9 +15,7 @@ use packmaster_server::errln;
 use super::{CtlOutput, POLL};
 use crate::client::{Client, Failure};
 
-/// Interval between lines outside a terminal.
 const LINE_EVERY: Duration = Duration::from_secs(5);
-/// Interval between lines on a terminal.
 const LINE_EVERY_TERMINAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
@@ -37,7 +35,6 @@ pub struct Args {
     wait: bool,
 }
 
-/// The progress and outcome of one node's verification.
 struct NodeVerifyProgress {
     name: String,
     client: Client,
@@ -56,11 +53,11 @@ type Outcome = Result<String, String>;
 pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     let status = client.status()?;
     let rows = wanted(&status, args.target.as_deref())?;
-    let mut asked: Vec<NodeVerifyProgress> = rows.into_iter().map(|row| ask(client, row)).collect();
+    let mut nodes: Vec<NodeVerifyProgress> = rows.into_iter().map(|row| ask(client, row)).collect();
     if args.wait {
-        follow(&mut asked, client.timeout());
+        follow(&mut nodes, client.timeout());
     }
-    Ok(answer(&asked, args.wait))
+    Ok(answer(&nodes, args.wait))
 }
 
 pub(super) fn wanted<'a>(
@@ -70,16 +67,11 @@ pub(super) fn wanted<'a>(
     let Some(name) = node else {
         return Ok(status.nodes.iter().filter(|row| !row.is(NodeRole::Witness)).collect());
     };
-    match status.node(name) {
-        Some(row) => Ok(vec![row]),
-        None => {
-            let names: Vec<&str> = status.nodes.iter().map(|row| row.name.as_str()).collect();
-            Err(Failure::Refused(format!(
-                "there is no node {name:?}; the nodes are {}",
-                names.join(", ")
-            )))
-        }
-    }
+    let row = status.node(name).ok_or_else(|| {
+        let names = Vec::from_iter(status.nodes.iter().map(|row| row.name.as_str())).join(", ");
+        Failure::Refused(format!("there is no node {name:?}; the nodes are {names}"))
+    })?;
+    Ok(vec![row])
 }
 
 fn ask(client: &Client, row: &NodeStatus) -> NodeVerifyProgress {
@@ -108,12 +100,12 @@ fn proved_at(status: &Status, name: &str) -> Option<String> {
 
 /// Waits until each node has an outcome. A node that restarts in the meantime verifies its file as it starts, which
 /// counts as well.
-fn follow(asked: &mut [NodeVerifyProgress], patience: Duration) {
+fn follow(nodes: &mut [NodeVerifyProgress], patience: Duration) {
     let every = if std::io::stderr().is_terminal() { LINE_EVERY_TERMINAL } else { LINE_EVERY };
-    let mut said = Instant::now();
-    while asked.iter().any(|node| node.outcome.is_none()) {
+    let mut last_print_time = Instant::now();
+    while nodes.iter().any(|node| node.outcome.is_none()) {
         let mut under_way = Vec::new();
-        for node in asked.iter_mut().filter(|node| node.outcome.is_none()) {
+        for node in nodes.iter_mut().filter(|node| node.outcome.is_none()) {
             match node.client.status() {
                 Ok(status) => {
                     node.heard = Instant::now();
@@ -127,8 +119,8 @@ fn follow(asked: &mut [NodeVerifyProgress], patience: Duration) {
                 Err(_) => {}
             }
         }
-        if said.elapsed() >= every && !under_way.is_empty() {
-            said = Instant::now();
+        if last_print_time.elapsed() >= every && !under_way.is_empty() {
+            last_print_time = Instant::now();
             errln!("{}", under_way.join(", "));
         }
         std::thread::sleep(POLL);
@@ -147,20 +139,16 @@ fn outcome(node: &NodeVerifyProgress, status: &Status) -> Option<Outcome> {
         return None;
     }
     let verified = row.verified.as_ref()?;
-    let text = format!(
+    let mut text = format!(
         "verified up to seq {} of generation {} at {}",
         verified.seq,
         row.generation,
         at.unwrap_or_default()
     );
-    let text = match row.rot.repaired_blocks {
-        0 => text,
-        blocks => {
-            format!(
-                "{text}; damaged blocks repaired since the node started: {blocks}. Check its disk"
-            )
-        }
-    };
+    if let blocks @ 1.. = row.rot.repaired_blocks {
+        text +=
+            &format!("; damaged blocks repaired since the node started: {blocks}. Check its disk");
+    }
     Some(Ok(text))
 }
 
@@ -189,25 +177,22 @@ fn progress(status: &Status, name: &str) -> Option<String> {
     Some(format!("{name} {:.0} %", scrub.percent))
 }
 
-fn answer(asked: &[NodeVerifyProgress], waited: bool) -> CtlOutput {
+fn answer(nodes: &[NodeVerifyProgress], waited: bool) -> CtlOutput {
     let line = |node: &NodeVerifyProgress| match &node.outcome {
         Some(Ok(text) | Err(text)) => format!("{}: {text}", node.name),
         None => format!("{}: started; `packmaster ctl status` shows the progress", node.name),
     };
-    let good = |node: &NodeVerifyProgress| node.outcome.as_ref().is_none_or(Result::is_ok);
-    let nodes: Vec<serde_json::Value> = asked
-        .iter()
-        .map(|node| {
-            let message = node.outcome.as_ref().map(|(Ok(text) | Err(text))| text);
-            let proved = waited.then(|| good(node));
-            serde_json::json!({"name": node.name, "proved": proved, "message": message})
-        })
-        .collect();
-    let code = u8::from(!asked.iter().all(good));
-    let told = if code == 0 { "done" } else { "failed" };
+    let is_intact = |node: &NodeVerifyProgress| node.outcome.as_ref().is_none_or(Result::is_ok);
+    let rows = Vec::from_iter(nodes.iter().map(|node| {
+        let message = node.outcome.as_ref().map(|(Ok(text) | Err(text))| text);
+        let proved = waited.then(|| is_intact(node));
+        serde_json::json!({"name": node.name, "proved": proved, "message": message})
+    }));
+    let code = u8::from(!nodes.iter().all(is_intact));
+    let outcome = if code == 0 { "done" } else { "failed" };
     CtlOutput {
-        text: asked.iter().map(line).collect::<Vec<_>>().join("\n"),
-        json: serde_json::json!({"outcome": told, "nodes": nodes}),
+        text: nodes.iter().map(line).collect::<Vec<_>>().join("\n"),
+        json: serde_json::json!({"outcome": outcome, "nodes": rows}),
         code,
     }
 }

@@ -31,7 +31,6 @@ enum WatchEvent {
     Terminated,
 }
 
-/// What the lower part of the screen shows.
 #[derive(Clone, Copy, Default, PartialEq)]
 enum WatchLowerPane {
     #[default]
@@ -40,13 +39,10 @@ enum WatchLowerPane {
     Help,
 }
 
-/// Everything that is on the screen.
 #[derive(Default)]
 struct ScreenState {
     status: Option<Status>,
-    /// Time since that status arrived.
     age_ms: u64,
-    /// Why the last request has failed.
     failure: Option<String>,
     decisions: Vec<Decision>,
     /// For each second, the newest first: the greatest latency of a node in microseconds; None without commits.
@@ -56,15 +52,15 @@ struct ScreenState {
 }
 
 pub(super) fn run(client: &Client) -> Result<CtlOutput, Failure> {
-    let (tell, news) = mpsc::sync_channel(8);
-    let shown = on_terminate(tell.clone()).and_then(|()| {
+    let (sender, news) = mpsc::sync_channel(8);
+    let result = on_terminate(sender.clone()).and_then(|()| {
         let client = client.clone();
-        thread::spawn(move || ask(&client, &tell));
-        let shown = ratatui::try_init().and_then(|terminal| show(terminal, &news));
+        thread::spawn(move || ask(&client, &sender));
+        let result = ratatui::try_init().and_then(|terminal| show(terminal, &news));
         ratatui::restore();
-        shown
+        result
     });
-    shown.map(|()| CtlOutput::silent()).map_err(|error| {
+    result.map(|()| CtlOutput::silent()).map_err(|error| {
         refused(format!(
             "cannot use this terminal ({error}): try `packmaster ctl status --watch | cat`"
         ))
@@ -72,17 +68,17 @@ pub(super) fn run(client: &Client) -> Result<CtlOutput, Failure> {
 }
 
 /// Turns SIGTERM into an event, so that the signal does not leave the terminal unusable.
-fn on_terminate(tell: SyncSender<WatchEvent>) -> io::Result<()> {
+fn on_terminate(sender: SyncSender<WatchEvent>) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
     let mut terminate = runtime.block_on(async { signal(SignalKind::terminate()) })?;
     thread::spawn(move || {
-        runtime.block_on(terminate.recv()).map(|()| tell.send(WatchEvent::Terminated))
+        runtime.block_on(terminate.recv()).map(|()| sender.send(WatchEvent::Terminated))
     });
     Ok(())
 }
 
 /// Polls the cluster and sends the results to the screen, until the screen is gone.
-fn ask(client: &Client, tell: &SyncSender<WatchEvent>) -> Option<()> {
+fn ask(client: &Client, sender: &SyncSender<WatchEvent>) -> Option<()> {
     let mut known = 0;
     loop {
         let (news, decisions) = match super::status::ask(client).map(|(status, _)| status) {
@@ -91,43 +87,43 @@ fn ask(client: &Client, tell: &SyncSender<WatchEvent>) -> Option<()> {
             }
             Err(failure) => (WatchEvent::Failed(failure.to_string()), known),
         };
-        tell.send(news).ok()?;
+        sender.send(news).ok()?;
         if decisions != known
             && let Ok(history) = client.history(0)
         {
             known = history.decisions.last().map_or(0, |newest| newest.number);
-            tell.send(WatchEvent::Decisions(history.decisions)).ok()?;
+            sender.send(WatchEvent::Decisions(history.decisions)).ok()?;
         }
         thread::sleep(ASK_EVERY);
     }
 }
 
 fn show(mut terminal: DefaultTerminal, news: &Receiver<WatchEvent>) -> io::Result<()> {
-    let mut watched = ScreenState::default();
+    let mut state = ScreenState::default();
     let mut answered = Instant::now();
     let mut sampled = Instant::now();
     loop {
         while sampled.elapsed() >= Duration::from_secs(1) {
             sampled += Duration::from_secs(1);
-            watched.latencies.push_front(None);
-            watched.latencies.truncate(SAMPLES_MAX);
+            state.latencies.push_front(None);
+            state.latencies.truncate(SAMPLES_MAX);
         }
         for news in news.try_iter() {
             match news {
                 WatchEvent::Status(status, at) => {
-                    watched.on_status(*status);
+                    state.on_status(*status);
                     answered = at;
                 }
-                WatchEvent::Decisions(decisions) => watched.decisions = decisions,
-                WatchEvent::Failed(why) => watched.failure = Some(why),
+                WatchEvent::Decisions(decisions) => state.decisions = decisions,
+                WatchEvent::Failed(why) => state.failure = Some(why),
                 WatchEvent::Terminated => return Ok(()),
             }
         }
-        watched.age_ms = answered.elapsed().as_millis() as u64;
-        terminal.draw(|frame| screen::draw(&mut watched, frame))?;
+        state.age_ms = answered.elapsed().as_millis() as u64;
+        terminal.draw(|frame| screen::draw(&mut state, frame))?;
         if event::poll(DRAW_EVERY)?
             && let Event::Key(key) = event::read()?
-            && !watched.on_key(key)
+            && !state.on_key(key)
         {
             return Ok(());
         }
@@ -145,19 +141,23 @@ impl ScreenState {
         self.failure = None;
     }
 
+    fn toggle_pane(&mut self, pane: WatchLowerPane) {
+        self.page = if self.page == pane { WatchLowerPane::Overview } else { pane };
+        self.scroll = 0;
+    }
+
     /// Returns false to quit. No key changes the cluster.
     fn on_key(&mut self, key: KeyEvent) -> bool {
-        let toggled = |page| (if self.page == page { WatchLowerPane::Overview } else { page }, 0);
-        (self.page, self.scroll) = match key.code {
+        match key.code {
             KeyCode::Char('q') => return false,
             KeyCode::Char('c') if key.modifiers.contains(KeyModifiers::CONTROL) => return false,
-            KeyCode::Char('?' | 'h') => toggled(WatchLowerPane::Help),
-            KeyCode::Char('d') => toggled(WatchLowerPane::Decisions),
-            KeyCode::Esc => toggled(WatchLowerPane::Overview),
-            KeyCode::Down | KeyCode::Char('j') => (self.page, self.scroll.saturating_add(1)),
-            KeyCode::Up | KeyCode::Char('k') => (self.page, self.scroll.saturating_sub(1)),
-            _ => (self.page, self.scroll),
-        };
+            KeyCode::Char('?' | 'h') => self.toggle_pane(WatchLowerPane::Help),
+            KeyCode::Char('d') => self.toggle_pane(WatchLowerPane::Decisions),
+            KeyCode::Esc => self.toggle_pane(WatchLowerPane::Overview),
+            KeyCode::Down | KeyCode::Char('j') => self.scroll = self.scroll.saturating_add(1),
+            KeyCode::Up | KeyCode::Char('k') => self.scroll = self.scroll.saturating_sub(1),
+            _ => {}
+        }
         true
     }
 }

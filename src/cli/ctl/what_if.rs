@@ -7,11 +7,11 @@
 mod client;
 mod world;
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, ensure};
-use packmaster_core::admin::config::ConfigListing;
-use packmaster_core::admin::history::History;
+use packmaster_core::admin::config::{ConfigListing, Setting};
+use packmaster_core::admin::history::{Decision, History};
 use packmaster_core::admin::model::Status;
 use packmaster_core::admin::render::milliseconds;
 use packmaster_core::control::DecisionKind;
@@ -22,6 +22,7 @@ use serde::Serialize;
 use world::{SimulatedCluster, SimulatedDelays};
 
 use super::CtlOutput;
+use super::history::time_of;
 use super::record::member;
 use crate::client::{Client, Failure, refused};
 
@@ -87,11 +88,8 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     let settings = client.read(Verb::ConfigShow(admin::ConfigShow {}))?;
     let timing = client.read(Verb::NodeConfig(admin::NodeConfig {}))?;
     let us = |time: Duration| time.as_micros().clamp(1, AHEAD_US.into()) as u64;
-    let mut world = SimulatedCluster::new(
-        &live,
-        &timing,
-        SimulatedDelays { sync_us: us(args.sync), one_way_us: us(args.round_trip / 2) },
-    );
+    let delays = SimulatedDelays { sync_us: us(args.sync), one_way_us: us(args.round_trip / 2) };
+    let mut world = SimulatedCluster::new(&live, &timing, delays);
     let absent = imitate(&mut world, &live, &settings).map_err(|why| {
         refused(format!(
             "the present state cannot be simulated: {why:#}. See `packmaster ctl status`"
@@ -126,16 +124,10 @@ fn imitate(
     }
     // Automatic packs and scrubs depend on the real file.
     let is_copied = |name: &str| !name.starts_with("pack.") && !name.starts_with("scrub.");
-    for setting in
-        settings.settings.iter().filter(|setting| !setting.is_default && is_copied(&setting.name))
-    {
-        world.ask(
-            at,
-            Verb::ConfigSet(admin::ConfigSet {
-                name: setting.name.clone(),
-                value: setting.value.clone(),
-            }),
-        )?;
+    for Setting { name, value, is_default, .. } in settings.settings.iter().cloned() {
+        if !is_default && is_copied(&name) {
+            world.ask(at, Verb::ConfigSet(admin::ConfigSet { name, value }))?;
+        }
     }
     world.start_clients(at)?;
     for node in live.maintenance.drained.iter().cloned() {
@@ -154,9 +146,9 @@ fn imitate(
         world.kill(world.index(&node.name));
         assumed.push(format!("{} stays away ({})", node.name, node.state_in_words()));
     }
-    live.broken_links
-        .iter()
-        .for_each(|[one, other]| world.cut(world.index(one), world.index(other)));
+    for [one, other] in &live.broken_links {
+        world.cut(world.index(one), world.index(other));
+    }
     world.run(2 * SECOND_US);
     let planned = &live.maintenance;
     let paused = planned.paused.iter().map(|pause| (pause.node.clone(), &pause.until));
@@ -164,12 +156,9 @@ fn imitate(
         let for_ms = until.as_ref().map_or(0, |end| end.seconds_left.saturating_mul(1000).max(1));
         world.ask(at, Verb::SetPause(admin::SetPause { paused: true, node, for_ms }))?;
     }
-    assumed.extend(
-        planned
-            .promote
-            .iter()
-            .map(|promote| format!("the scheduled promote of {} is not due yet", promote.node)),
-    );
+    if let Some(promote) = &planned.promote {
+        assumed.push(format!("the scheduled promote of {} is not due yet", promote.node));
+    }
     let simulated = world.status(at)?;
     ensure!(
         simulated.master == live.master,
@@ -200,13 +189,12 @@ fn simulate(
             );
             let short =
                 live.nodes.iter().filter(|node| node.disk.free_bytes < node.disk.pack_needs_bytes);
-            at_risk
-                .extend(short.map(|node| {
-                    format!("{} has too little free space for a real pack", node.name)
-                }));
-            let asked =
+            for node in short {
+                at_risk.push(format!("{} has too little free space for a real pack", node.name));
+            }
+            let reply =
                 world.ask(at, Verb::Pack(admin::Pack { verb: admin::PackVerb::Start.into() }));
-            at_risk.extend(asked.err().map(|why| format!("the pack is refused: {why}")));
+            at_risk.extend(reply.err().map(|why| format!("the pack is refused: {why}")));
         }
     }
     world.run(AHEAD_US);
@@ -214,22 +202,6 @@ fn simulate(
     let history: History =
         serde_json::from_slice(&world.ask(at, Verb::History(admin::History::default()))?.json)?;
     let new = history.decisions.iter().filter(|decision| decision.number > before.decisions);
-    let decisions = new.map(|decision| {
-        let time = decision.time.as_ref().and_then(|time| {
-            humantime::parse_rfc3339(time).ok()?.duration_since(std::time::UNIX_EPOCH).ok()
-        });
-        let after_ms =
-            (time.unwrap_or_default().as_millis() as u64).saturating_sub(began_us / 1000);
-        // The other reasons name positions of the simulated file.
-        let detail = if DecisionKind::of(&decision.what) == DecisionKind::Fence {
-            &decision.why
-        } else {
-            decision.node.as_deref().unwrap_or_default()
-        };
-        format!("at {after_ms} ms, {}: {detail}", decision.what)
-            .trim_end_matches([':', ' '])
-            .to_owned()
-    });
     let master = after.master.clone().filter(|name| world.is_running(world.index(name)));
     at_risk.push(
         match master.as_ref().map(|name| world.lost_commits(world.index(name))).transpose()? {
@@ -253,37 +225,49 @@ fn simulate(
         master,
         summary: after.summary,
         survives_failures: after.survives_failures,
-        decisions: decisions.collect(),
+        decisions: new.map(|decision| decision_line(decision, began_us)).collect(),
         clients,
         at_risk,
         assumed: Vec::new(),
     })
 }
 
-fn render(it: &Forecast, live: &Status) -> String {
-    let master = match &it.master {
+fn decision_line(decision: &Decision, began_us: u64) -> String {
+    let time = time_of(decision).and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    let after_ms = (time.unwrap_or_default().as_millis() as u64).saturating_sub(began_us / 1000);
+    // The reasons of other decisions name positions of the simulated file.
+    let detail = match decision.kind() {
+        DecisionKind::Fence => decision.why.as_str(),
+        _ => decision.node.as_deref().unwrap_or_default(),
+    };
+    let line = format!("at {after_ms} ms, {}: {detail}", decision.what);
+    line.trim_end_matches([':', ' ']).to_owned()
+}
+
+fn render(forecast: &Forecast, live: &Status) -> String {
+    let master = match &forecast.master {
         None => "none".into(),
-        Some(name) if it.master == live.master => format!("{name} stays"),
+        Some(name) if forecast.master == live.master => format!("{name} stays"),
         Some(name) => format!("{name} is elected"),
     };
-    let clients = it.clients.iter().map(|seen| match seen {
-        client::ClientObservations { node, disconnected: true, .. } => {
+    let clients = forecast.clients.iter().map(|client| {
+        let node = &client.node;
+        if client.disconnected {
             format!("at {node}: disconnected")
-        }
-        client::ClientObservations { node, still_waiting: true, .. } => {
+        } else if client.still_waiting {
             format!("at {node}: still waiting at the end")
-        }
-        client::ClientObservations { node, longest_wait_ms, .. } => {
-            format!("at {node}: the slowest commit takes {}", milliseconds(*longest_wait_ms))
+        } else {
+            format!("at {node}: the slowest commit takes {}", milliseconds(client.longest_wait_ms))
         }
     });
+    let sentences = forecast.summary.split_inclusive(". ");
     let rows = [
         ("master", vec![master]),
         ("clients", clients.collect()),
-        ("at risk", it.at_risk.clone()),
-        ("decisions", it.decisions.clone()),
-        ("status", it.summary.split_inclusive(". ").map(|it| it.trim_end().to_owned()).collect()),
-        ("assumed", it.assumed.clone()),
+        ("at risk", forecast.at_risk.clone()),
+        ("decisions", forecast.decisions.clone()),
+        ("status", sentences.map(|sentence| sentence.trim_end().to_owned()).collect()),
+        ("assumed", forecast.assumed.clone()),
     ];
     let mut text =
         "SIMULATION of the next 10 seconds. Nothing was done to the cluster.\n".to_owned();

@@ -4,7 +4,10 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use packmaster_core::admin::model::{DamageExaminationStatus, Status};
+use packmaster_core::admin::model::DamageExaminationStatus::{
+    self, Examining, Garbage, Needed, Repairing, Unknown,
+};
+use packmaster_core::admin::model::Status;
 use packmaster_server::errln;
 
 use crate::client::Client;
@@ -14,7 +17,6 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 const IDLE_PATIENCE: Duration = Duration::from_secs(30);
 const PATIENCE: Duration = Duration::from_secs(3600);
 
-/// The outcome of waiting for the cluster to repair its damage.
 pub(super) enum RepairWaitOutcome {
     /// The status shows no damage, or there is no status.
     NoDamage,
@@ -25,38 +27,34 @@ pub(super) enum RepairWaitOutcome {
 
 pub(super) fn wait(client: &Client) -> RepairWaitOutcome {
     let begun = Instant::now();
-    let mut busy = Instant::now();
-    let mut last = None;
+    let mut last_activity = Instant::now();
+    let mut last_content = None;
     loop {
         match client.status() {
             Ok(status) => {
-                let Some(content) = content(&status) else {
-                    return if last.is_some() {
-                        RepairWaitOutcome::Gone
-                    } else {
-                        RepairWaitOutcome::NoDamage
-                    };
+                let content = match content(&status) {
+                    None if last_content.is_some() => return RepairWaitOutcome::Gone,
+                    None => return RepairWaitOutcome::NoDamage,
+                    Some(content @ (Needed | Unknown)) => {
+                        return RepairWaitOutcome::Stays(way_on(content));
+                    }
+                    Some(content) => content,
                 };
-                if matches!(
-                    content,
-                    DamageExaminationStatus::Needed | DamageExaminationStatus::Unknown
-                ) {
-                    return RepairWaitOutcome::Stays(way_on(content));
-                }
-                if last.replace(content).is_none() {
+                if last_content.is_none() {
                     errln!(
                         "the file is damaged: waiting for its repair, or for a pack that removes the damage"
                     );
                 }
-                if content == DamageExaminationStatus::Examining || status.pack.is_some() {
-                    busy = Instant::now();
+                last_content = Some(content);
+                if content == Examining || status.pack.is_some() {
+                    last_activity = Instant::now();
                 }
             }
-            Err(_) if last.is_none() => return RepairWaitOutcome::NoDamage,
+            Err(_) if last_content.is_none() => return RepairWaitOutcome::NoDamage,
             Err(_) => {}
         }
-        if busy.elapsed() >= IDLE_PATIENCE || begun.elapsed() >= PATIENCE {
-            return RepairWaitOutcome::Stays(way_on(last.unwrap_or_default()));
+        if last_activity.elapsed() >= IDLE_PATIENCE || begun.elapsed() >= PATIENCE {
+            return RepairWaitOutcome::Stays(way_on(last_content.unwrap_or_default()));
         }
         thread::sleep(LOOK_EVERY);
     }
@@ -78,16 +76,14 @@ fn content(status: &Status) -> Option<DamageExaminationStatus> {
 
 fn way_on(content: DamageExaminationStatus) -> &'static str {
     match content {
-        DamageExaminationStatus::Garbage => {
+        Garbage => {
             "The damaged blocks hold only garbage. Pack, and then try again.\nnext: packmaster ctl pack --wait"
         }
-        DamageExaminationStatus::Needed => {
+        Needed => {
             "The damaged blocks may hold live objects. `packmaster ctl status` shows whether a node or a backup can \
              repair them. If none can:\nnext: packmaster ctl salvage"
         }
-        DamageExaminationStatus::Repairing
-        | DamageExaminationStatus::Examining
-        | DamageExaminationStatus::Unknown => {
+        Repairing | Examining | Unknown => {
             "The file is damaged. If the damage affects only garbage, a pack removes it: try again afterwards.\nnext: \
              packmaster ctl status"
         }

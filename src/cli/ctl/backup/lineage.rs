@@ -64,16 +64,13 @@ impl<'a> LineageChecker<'a> {
         plan: &'a TransferPlan,
         restores: &[Restore],
     ) -> LineageChecker<'a> {
-        let of = |restore: &Restore| {
+        let seqs_of = |restore: &Restore| {
             let first = Some(restore.opened_seq).filter(|seq| *seq > 0).unwrap_or(u64::MAX);
             // The seq is 0 for a state from a file, which need not have any of the cluster's commits.
             (Seq(first), Seq(restore.source.as_ref().map_or(0, |source| source.seq)))
         };
-        LineageChecker {
-            source,
-            plan,
-            restores: EarlierRestoreSeqs(restores.iter().rev().map(of).collect()),
-        }
+        let restores = EarlierRestoreSeqs(restores.iter().rev().map(seqs_of).collect());
+        LineageChecker { source, plan, restores }
     }
 
     /// Whether `backup` has commits that a restore has discarded. It may then be their only copy.

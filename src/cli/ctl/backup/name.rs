@@ -16,7 +16,6 @@ use super::transfer::TransferPlan;
 
 const STAMP: StaticFormatDescription =
     format_description!("[year][month][day]T[hour][minute][second]Z");
-/// Number of the origin's hex digits in a name.
 const TAG_LEN: usize = 12;
 
 /// Whether a backup has the current state, an earlier one, or one that no majority has confirmed.
@@ -74,7 +73,6 @@ pub(super) fn recognise(name: &str, origin: Option<Origin>) -> Option<BackupName
     kinds.into_iter().find(|kind| kind.suffix() == suffix).map(BackupNameKind::Own)
 }
 
-/// The date in a name that packmaster has generated.
 pub(super) fn day_of(name: &str) -> Date {
     let stamp =
         name.split(['-', '.']).nth(1).and_then(|stamp| PrimitiveDateTime::parse(stamp, STAMP).ok());

@@ -37,7 +37,6 @@ pub(super) struct PartialBackupFile {
 }
 
 impl PartialBackupFile {
-    /// Creates and locks the part for a backup with the name `dest`.
     pub fn claim(dest: &Path) -> Result<PartialBackupFile, Failure> {
         let path = with_suffix(dest, SUFFIX);
         remove_abandoned(&path);

@@ -152,19 +152,24 @@ pub(super) fn rotate(
     );
     if keep.uses_dates() {
         let today = day_of(&new.name);
-        let mut before = None;
-        let misdated = own.extract_if(.., |backup| {
+        let mut previous_day = None;
+        for backup in std::mem::take(&mut own) {
             let day = day_of(&backup.name);
-            day > today || before.replace(day).is_some_and(|before| day < before)
-        });
-        rotated.misdated.extend(misdated.map(|backup| backup.name));
+            if day > today || previous_day > Some(day) {
+                rotated.misdated.push(backup.name);
+            } else {
+                own.push(backup);
+            }
+            if day <= today {
+                previous_day = Some(day);
+            }
+        }
     }
     let days = Vec::from_iter(
         [&new].into_iter().chain(own.iter().rev()).map(|backup| day_of(&backup.name)),
     );
-    let mut keeps = keep.keeps(&days);
-    own.retain(|_| keeps.pop() == Some(false));
-    for Backup { name, .. } in own {
+    let oldest_first = own.into_iter().zip(keep.keeps(&days).into_iter().rev());
+    for (Backup { name, .. }, _) in oldest_first.filter(|(_, is_kept)| !is_kept) {
         match fs::remove_file(dir.join(&name)) {
             Ok(()) => rotated.removed.push(name),
             // A concurrent backup has removed it first.

@@ -46,22 +46,18 @@ pub(super) struct TransferPlan {
     pub moment: Option<Moment>,
     /// The offered files, newest first.
     pub files: Vec<FileOffer>,
-    /// How the newest file ends.
     pub newest: LastTransaction,
     chosen: FileOffer,
 }
 
-/// A complete and verified copy.
 pub(super) struct VerifiedCopy {
     pub plan: TransferPlan,
-    /// Length of the copy in bytes.
     pub len: u64,
     /// The seq and the time of its last transaction.
     pub seq: Seq,
     pub time_us: u64,
 }
 
-/// Why an attempt has failed.
 enum AttemptError {
     /// The failure concerns this node, so another node may succeed.
     OfNode(String),
@@ -69,18 +65,12 @@ enum AttemptError {
 }
 
 impl<'a> BackupTransfer<'a> {
-    pub fn new(
-        client: &'a Client,
-        WantedStateArgs { at, allow_stale }: WantedStateArgs,
-    ) -> BackupTransfer<'a> {
-        let nodes =
+    pub fn new(client: &'a Client, wanted: WantedStateArgs) -> BackupTransfer<'a> {
+        let WantedStateArgs { at, allow_stale } = wanted;
+        let source =
             ClusterSource::new(client.nodes().to_vec(), client.credentials().clone(), allow_stale);
-        BackupTransfer {
-            client,
-            nodes: Arc::new(Mutex::new(nodes)),
-            moment: at.moment(),
-            allow_stale,
-        }
+        let nodes = Arc::new(Mutex::new(source));
+        BackupTransfer { client, nodes, moment: at.moment(), allow_stale }
     }
 
     /// The node that has provided the end of the copy.

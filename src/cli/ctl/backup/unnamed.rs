@@ -10,7 +10,6 @@ use packmaster_server::system::disk_error;
 
 use crate::client::{Failure, refused};
 
-/// An open temporary file that has no directory entry.
 pub(super) struct UnnamedFile(File);
 
 impl UnnamedFile {

@@ -27,7 +27,7 @@ pub(super) fn request(
 ) -> Result<AdminReply, Failure> {
     let began = Instant::now();
     let mut was_calm = false;
-    let mut shown = false;
+    let mut has_printed_notice = false;
     loop {
         let reply = client.try_change(change.clone())?;
         let try_again = reply.try_again();
@@ -35,7 +35,7 @@ pub(super) fn request(
             Err(Failure::Refused(why)) if began.elapsed() < client.timeout() => why,
             answer => return answer,
         };
-        let may_pass = match try_again {
+        let may_be_temporary = match try_again {
             TryAgain::NoUse => false,
             TryAgain::Soon => true,
             TryAgain::WhenItRuns => may_be_starting || began.elapsed() < HEARD_WITHIN,
@@ -44,15 +44,17 @@ pub(super) fn request(
                 // refusal is final only if the status shows no change twice in a row.
                 let is_calm =
                     !is_leader_busy(&why) && !shows_change(client, &change, may_be_starting);
-                !(std::mem::replace(&mut was_calm, is_calm) && is_calm)
+                let is_final = was_calm && is_calm;
+                was_calm = is_calm;
+                !is_final
             }
         };
-        if !may_pass {
+        if !may_be_temporary {
             return Err(Failure::Refused(why));
         }
-        if !was_calm && !shown && began.elapsed() >= SHOW_EVERY {
+        if !was_calm && !has_printed_notice && began.elapsed() >= SHOW_EVERY {
             errln!("not yet, trying again for up to {} s: {why}", client.timeout().as_secs());
-            shown = true;
+            has_printed_notice = true;
         }
         std::thread::sleep(POLL);
     }

@@ -88,10 +88,8 @@ pub(super) fn revoke_old_disk(
         match revoke_replaced(&place, old) {
             Ok(None) => {}
             Ok(Some(list)) => {
-                return Some(format!(
-                    "The certificate of the old disk is revoked. {}",
-                    copy_list(&list)
-                ));
+                let next = copy_list(&list);
+                return Some(format!("The certificate of the old disk is revoked. {next}"));
             }
             Err(error) => failure = format!(" ({error})"),
         }

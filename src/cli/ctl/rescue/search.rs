@@ -4,7 +4,6 @@
 //! accepts none counts as a lost node.
 
 use std::collections::BTreeSet;
-use std::fmt::Write;
 use std::path::Path;
 
 use packmaster_core::datadir::survivor;
@@ -24,7 +23,6 @@ pub(super) struct SilentNode {
     pub why: String,
 }
 
-/// What a search has found.
 pub(super) struct SearchResult {
     pub remains: Survivors,
     /// Members at whose addresses nothing accepts a connection.
@@ -46,33 +44,33 @@ impl SearchResult {
     /// cannot be asked, unless another node shows that the cluster works.
     pub fn read(client: &Client, places: &[String]) -> Result<SearchResult, Failure> {
         let remains = Survivors::of(Vec::new());
-        let mut found =
+        let mut search =
             SearchResult { remains, missing: Vec::new(), unread: Vec::new(), locks: Vec::new() };
         let mut absent = Vec::new();
         for place in places {
             if Path::new(place).is_dir() {
-                found.read_stopped(place)?;
+                search.read_stopped(place)?;
             } else if host_and_port(place).is_none() {
                 return Err(Failure::Refused(format!(
                     "{place} is neither a data directory on this host nor the peer address HOST:PORT of a running node"
                 )));
             } else {
                 match client.status_of(place) {
-                    Ok(status) => found.remains.survivors.push(survivor::running(place, &status)),
+                    Ok(status) => search.remains.survivors.push(survivor::running(place, &status)),
                     Err(StatusRequestError::Absent(why)) => absent.push((place.clone(), why)),
-                    Err(StatusRequestError::Running(why)) => found.note_unread(place, place, why),
+                    Err(StatusRequestError::Running(why)) => search.note_unread(place, place, why),
                 }
             }
         }
-        let mut asked: BTreeSet<String> = places.iter().cloned().collect();
-        while let Some((name, peer)) = found.next_member(&asked) {
-            found.ask_member(client, &name, &peer);
-            asked.insert(peer);
+        let mut tried_addresses: BTreeSet<String> = places.iter().cloned().collect();
+        while let Some((name, peer)) = search.next_member(&tried_addresses) {
+            search.ask_member(client, &name, &peer);
+            tried_addresses.insert(peer);
         }
-        if !found.unread.is_empty() && found.remains.works().is_none() {
-            return Err(refusal(&found.unread));
+        if !search.unread.is_empty() && search.remains.works().is_none() {
+            return Err(refusal(&search.unread));
         }
-        if found.remains.survivors.is_empty() {
+        if search.remains.survivors.is_empty() {
             let troubles: Vec<_> = absent.iter().map(|(at, why)| format!("{at}: {why}")).collect();
             return Err(Failure::Unreachable(format!(
                 "no node could be reached ({})\nGive the peer addresses of running nodes, or the data directories of \
@@ -80,8 +78,8 @@ impl SearchResult {
                 troubles.join("; ")
             )));
         }
-        found.note_missing(absent.into_iter().map(|(place, _)| place));
-        Ok(found)
+        search.note_missing(absent.into_iter().map(|(place, _)| place));
+        Ok(search)
     }
 
     /// Reads a data directory, and keeps its node from starting meanwhile.
@@ -90,11 +88,10 @@ impl SearchResult {
         // A lock that is created here would belong to the wrong user. Without one, no node has ever run in the
         // directory.
         if dir.join("lock").exists() {
-            self.locks.push(PosixDisk::new(dir).lock().map_err(|error| {
-            Failure::Refused(format!(
-                "{place}: {error}. Stop that node, or give its peer address HOST:PORT instead of the directory"
-            ))
-        })?);
+            let advice =
+                "Stop that node, or give its peer address HOST:PORT instead of the directory";
+            let in_use = |error| Failure::Refused(format!("{place}: {error}. {advice}"));
+            self.locks.push(PosixDisk::new(dir).lock().map_err(in_use)?);
         }
         let mut survivor = Survivor::on_disk(place, &PosixDisk::read_only(dir))?;
         // A node that was down during its removal learns of it from another node, and not through its Raft log.
@@ -112,10 +109,10 @@ impl SearchResult {
 
     /// The name and address of a member that was not yet asked at that address. The member lists of all survivors
     /// count, since a stopped node may not know the members that have joined or moved since.
-    fn next_member(&self, asked: &BTreeSet<String>) -> Option<(String, String)> {
+    fn next_member(&self, tried_addresses: &BTreeSet<String>) -> Option<(String, String)> {
         let lists = self.remains.survivors.iter().filter_map(|node| node.cluster.as_ref());
         let mut members = lists.flat_map(|known| &known.members);
-        members.find(|(name, peer)| !self.has(name) && !asked.contains(peer)).cloned()
+        members.find(|(name, peer)| !self.has(name) && !tried_addresses.contains(peer)).cloned()
     }
 
     fn ask_member(&mut self, client: &Client, name: &str, peer: &str) {
@@ -157,7 +154,7 @@ fn refusal(unread: &[SilentNode]) -> Failure {
         "these nodes accept connections, so they are running, but they cannot be asked:".to_owned();
     for SilentNode { name, address, why } in unread {
         let at = if name == address { String::new() } else { format!(" at {address}") };
-        let _ = write!(text, "\n  {name}{at}: {why}");
+        text += &format!("\n  {name}{at}: {why}");
     }
     text += "\nThey may have a master, and a rescue would create a second cluster beside it. Fix the cause, and repeat \
         this command:\n  nodes with TLS need a valid administrator's certificate (--tls DIR or PACKMASTER_TLS); for \

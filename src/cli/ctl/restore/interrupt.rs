@@ -20,7 +20,6 @@ use crate::ctl::POLL;
 /// What must be cleaned up when the command ends.
 #[derive(Default)]
 pub(super) struct PendingRestoreCleanup {
-    /// A temporary directory on this host.
     pub scratch: Option<PathBuf>,
     /// A node, and the id of the file that it was sent.
     pub upload: Option<(Client, u64)>,

@@ -34,9 +34,7 @@ const REACHED_WITHIN: Duration = Duration::from_secs(3);
 /// A restore that is planned but not yet requested, with what the user is shown about it.
 pub(super) struct PreparedRestore {
     plan: RestorePreview,
-    /// The state in words.
     what: String,
-    /// The id of the file that a node was sent.
     upload: Option<u64>,
     /// Whose database the source is, if it is known to be another one.
     owner: Option<String>,
@@ -74,7 +72,6 @@ fn voters(client: &Client, master_first: bool) -> Result<Vec<(String, Client)>, 
     Ok(reached)
 }
 
-/// Why a node has made no plan.
 pub(in crate::ctl) struct NoPlan {
     failure: Failure,
     is_state_too_old: bool,
@@ -93,9 +90,9 @@ impl From<NoPlan> for Failure {
 }
 
 fn ask(node: &Client, state: State) -> Result<RestorePreview, NoPlan> {
-    let asked = PlanRestore { plan: fastrand::u64(1..), state: Some(state) };
+    let request = PlanRestore { plan: fastrand::u64(1..), state: Some(state) };
     loop {
-        let reply = node.try_look(Verb::PlanRestore(asked))?;
+        let reply = node.try_look(Verb::PlanRestore(request))?;
         let is_state_too_old = refusal_code(&reply) == RefusalCode::StateTooOld;
         let reply = accepted(reply).map_err(|failure| NoPlan { failure, is_state_too_old })?;
         if !reply.json.is_empty() {
@@ -183,7 +180,7 @@ impl PreparedRestore {
         };
         let (file, reached) = read()
             .map_err(|error| refused(format!("cannot restore {name}: {}", error_text(&error))))?;
-        let tip = reached.sealed.filter(|_| reached.foreign.is_none()).map(|(_, tip)| tip);
+        let tip = if reached.foreign.is_none() { reached.sealed.map(|(_, tip)| tip) } else { None };
         let last = tip.map(|tip| TransactionRef { seq: tip.seq.0, time_us: reached.time_us });
         let what =
             last.map_or(name.to_owned(), |last| format!("{} from {name}", words::point(last)));
@@ -194,7 +191,7 @@ impl PreparedRestore {
         // Within one generation, a seq has only one chain. So a different chain there means a different history.
         let generation = reached.sealed.map(|(seal, _)| seal.generation.0);
         let has_other_chain = own_state.is_some_and(|state| Some(state.generation) == generation);
-        if let Some(plan) = own.filter(|_| is_in_cluster) {
+        if is_in_cluster && let Some(plan) = own {
             return Ok(PreparedRestore::new(plan, what));
         }
         let (_, node) = voters(client, true)?.swap_remove(0);
@@ -265,13 +262,11 @@ impl PreparedRestore {
             ..Default::default()
         };
         let Some(state) = &self.plan.state else { return sent };
-        let base_hash = bytes(&state.base_hash);
-        let chain = bytes(&state.chain);
         RestoreSource {
             generation: state.generation,
-            base_hash,
+            base_hash: bytes(&state.base_hash),
             seq: state.last.seq,
-            chain,
+            chain: bytes(&state.chain),
             ..sent
         }
     }
@@ -281,12 +276,8 @@ impl PreparedRestore {
             "The present state, seq {}, would be replaced by {}.\n",
             self.plan.present_seq, self.what
         );
-        text += &match self
-            .plan
-            .given_up
-            .as_ref()
-            .map(|commits| (commits.count, commits.first.zip(commits.last)))
-        {
+        let discarded = self.plan.given_up.as_ref();
+        text += &match discarded.map(|commits| (commits.count, commits.first.zip(commits.last))) {
             Some((count, Some((first, last)))) => format!(
                 "Commits discarded: {count}, from {} to {}.",
                 words::point(first),

@@ -13,11 +13,9 @@ use packmaster_server::node::admin::restore::plan::RestorePreview;
 
 /// Describes the archive's cluster, if that is not this cluster.
 pub(super) fn other_cluster(archive: &PieceSummary, own: &Provenance) -> Option<String> {
-    archive
-        .origin
-        .as_ref()
-        .zip(own.origin)
-        .filter(|(theirs, ours)| **theirs != ours.to_string())?;
+    if *archive.origin.as_ref()? == own.origin?.to_string() {
+        return None;
+    }
     let name = printable(archive.cluster.as_deref().unwrap_or_default());
     let twin = if name == own.cluster { ", which only has the same name as this one" } else { "" };
     Some(format!("another cluster, {name}{twin}"))

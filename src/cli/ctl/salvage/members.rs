@@ -22,7 +22,6 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// Nodes also get this many times as long as they took to read their files.
 const PATIENCE_READS: u32 = 10;
 
-/// The members of the cluster, divided into those that answer and those that do not.
 pub struct MembersByReachability {
     pub answering: Vec<ReachableMember>,
     /// The names of the members that do not answer, each with the reason.
@@ -32,7 +31,6 @@ pub struct MembersByReachability {
     patience: Duration,
 }
 
-/// A member that answers, and the client for requests to it.
 #[derive(Clone)]
 pub struct ReachableMember {
     pub id: u64,
@@ -76,14 +74,11 @@ impl MembersByReachability {
                 Ok(own) if own.answered_by == row.name && own.cluster == status.cluster => {
                     let is_master =
                         own.master.as_ref() == Some(&row.name) && own.epoch >= status.epoch;
-                    let id = row.id;
-                    let name = row.name.clone();
-                    let is_witness = row.is(NodeRole::Witness);
                     answering.push(ReachableMember {
-                        id,
-                        name,
+                        id: row.id,
+                        name: row.name.clone(),
                         is_master,
-                        is_witness,
+                        is_witness: row.is(NodeRole::Witness),
                         finding: None,
                         client,
                     });
@@ -102,12 +97,8 @@ impl MembersByReachability {
                 }
             }
         }
-        Ok(MembersByReachability {
-            answering,
-            missing,
-            status,
-            patience: PATIENCE + client.timeout(),
-        })
+        let patience = PATIENCE + client.timeout();
+        Ok(MembersByReachability { answering, missing, status, patience })
     }
 
     pub fn missing_names(&self) -> Vec<&str> {
@@ -209,9 +200,9 @@ impl MembersByReachability {
         }
     }
 
-    fn wait(&self, failure: &str, mut is_so: impl FnMut() -> bool) -> Result<(), Failure> {
+    fn wait(&self, failure: &str, mut is_done: impl FnMut() -> bool) -> Result<(), Failure> {
         let began = Instant::now();
-        while !is_so() {
+        while !is_done() {
             if began.elapsed() > self.patience {
                 return Err(unknown(&format!(
                     "{failure}. If a node is down, its log has the reason."

@@ -37,7 +37,6 @@ fn is_node(record: &[u8]) -> bool {
     has(b"items") && has(b"nodes")
 }
 
-/// The classes of the nodes that the transaction has stored.
 pub(super) fn node_classes(undo: &UndoAnalysis) -> BTreeSet<String> {
     let nodes = undo.objects.values().filter(|object| is_node(&object.after));
     nodes.map(|object| object.class()).collect()
@@ -57,11 +56,8 @@ impl BTreeParentGraph {
         oids.sort_by_cached_key(|oid| present.place(*oid));
         let mut shape = BTreeParentGraph::default();
         for oid in &oids {
-            if present
-                .record(*oid)?
-                .and_then(class_of)
-                .is_some_and(|class| classes.contains(&class))
-            {
+            let class = present.record(*oid)?.and_then(class_of);
+            if class.is_some_and(|class| classes.contains(&class)) {
                 shape.nodes.insert(*oid);
             }
         }
@@ -107,19 +103,19 @@ pub(super) fn check(
             Some(ancestors) => relied_on.extend(ancestors),
             None if may_be_dropped || undo.later.is_empty() => {}
             None => {
-                _ = undo
-                    .obstacles
-                    .insert(*node, format!("oid {node} is no longer a node of its BTree"))
+                let why = format!("oid {node} is no longer a node of its BTree");
+                undo.obstacles.insert(*node, why);
             }
         }
     }
     let mut seen = BTreeSet::from_iter(pending.iter().copied());
     while let Some(node) = pending.pop() {
         let Some(record) = present.record(node)? else { continue };
-        let children = Vec::from_iter(
-            refs(record)?.filter(|child| shape.nodes.contains(child) && seen.insert(*child)),
-        );
+        let children = Vec::from_iter(refs(record)?.filter(|child| shape.nodes.contains(child)));
         for child in children {
+            if !seen.insert(child) {
+                continue;
+            }
             if present.record(child)? == earlier.record(child)? {
                 relied_on.insert(child);
                 pending.push(child);

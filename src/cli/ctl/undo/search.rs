@@ -39,7 +39,6 @@ pub(super) struct UndoAnalysis {
     pub later: BTreeSet<Seq>,
     /// Other objects that must stay as they are until the commit, with their records.
     pub relied_on: BTreeMap<Oid, Vec<u8>>,
-    /// The generation of the newest file.
     pub generation: u64,
 }
 
@@ -65,15 +64,10 @@ pub(super) fn search(client: &Client, seq: Seq) -> Result<UndoAnalysis> {
             last = meta.seq;
             if meta.seq == seq {
                 undo.time_us = meta.time_us;
-                undo.objects.extend(records.iter().map(|at| {
-                    (
-                        at.oid,
-                        ObjectBeforeAndAfter {
-                            before: None,
-                            after: record_at(bytes, at.offset as usize),
-                        },
-                    )
-                }));
+                for at in records.iter() {
+                    let after = record_at(bytes, at.offset as usize);
+                    undo.objects.insert(at.oid, ObjectBeforeAndAfter { before: None, after });
+                }
             }
         }
     })?;
@@ -96,9 +90,8 @@ pub(super) fn search(client: &Client, seq: Seq) -> Result<UndoAnalysis> {
     files.into_iter().rev().try_for_each(|file| undo.follow_pack(file, seq))?;
     for (oid, object) in &undo.objects {
         if let Some(by) = undo.changed_by.get(oid) {
-            undo.obstacles
-                .entry(*oid)
-                .or_insert(format!("oid {oid}, {}, was changed by seq {by}", object.class()));
+            let why = format!("oid {oid}, {}, was changed by seq {by}", object.class());
+            undo.obstacles.entry(*oid).or_insert(why);
         }
     }
     let classes = btree::node_classes(&undo);
@@ -110,11 +103,8 @@ pub(super) fn search(client: &Client, seq: Seq) -> Result<UndoAnalysis> {
 
 /// Returns the node's files from the newest back to the one that has transaction `seq`, and the newest generation.
 fn files_from(client: &Client, seq: Seq) -> Result<(Vec<Arc<dyn DiskFile>>, u64)> {
-    let nodes = Arc::new(Mutex::new(ClusterSource::new(
-        client.nodes().to_vec(),
-        client.credentials().clone(),
-        false,
-    )));
+    let nodes = ClusterSource::new(client.nodes().to_vec(), client.credentials().clone(), false);
+    let nodes = Arc::new(Mutex::new(nodes));
     let offers = lock(&nodes)
         .list()
         .map_err(|why| anyhow!("no node has a file that a majority confirms as current ({why})"))?;
@@ -175,13 +165,10 @@ impl UndoAnalysis {
             ScanItem::Base { oid, .. } => _ = gone.remove(&oid),
             ScanItem::Seal { .. } => {
                 for oid in std::mem::take(&mut gone) {
-                    if let Some(object) =
-                        self.objects.remove(&oid).filter(|object| object.before.is_some())
-                    {
-                        self.obstacles.insert(
-                            oid,
-                            format!("oid {oid}, {}, was removed by a pack", object.class()),
-                        );
+                    let removed = self.objects.remove(&oid);
+                    if let Some(object) = removed.filter(|object| object.before.is_some()) {
+                        let why = format!("oid {oid}, {}, was removed by a pack", object.class());
+                        self.obstacles.insert(oid, why);
                     } else if let Some(from) = self.referred.get(&oid) {
                         self.obstacles.insert(oid, packed_away(oid, *from));
                     }

@@ -36,67 +36,55 @@ age     how old the figures of the row are
 graph   a column for each second: the slowest node's mean latency
 next    commands to run in another terminal, the most urgent first";
 
-pub(super) fn draw(watched: &mut ScreenState, frame: &mut Frame<'_>) {
+pub(super) fn draw(state: &mut ScreenState, frame: &mut Frame<'_>) {
     let [verdict, facts, mut body, keys] =
         Layout::vertical([Length(1), Length(1), Fill(1), Length(1)]).areas(frame.area());
     let width = usize::from(body.width);
-    frame.render_widget(headline(watched, width), verdict);
+    frame.render_widget(headline(state, width), verdict);
     frame.render_widget(Line::from(KEYS).reversed(), keys);
-    if let Some(status) = &watched.status {
+    if let Some(status) = &state.status {
         let Status { cluster, epoch, answered_by, .. } = status;
-        let generation = status.generation.as_ref().map_or(0, |generation| generation.number);
-        let age = watched.age_ms as f64 / 1000.0;
+        let generation = status.generation_number();
+        let age = state.age_ms as f64 / 1000.0;
         let line = format!(
             "{cluster} · epoch {epoch} · generation {generation} · from {answered_by}, {age:.1} s ago"
         );
         frame.render_widget(Line::from(printable(&line)), facts);
-        if watched.page == WatchLowerPane::Overview {
-            body = overview(watched, status, frame, body);
+        if state.page == WatchLowerPane::Overview {
+            body = overview(state, status, frame, body);
         }
     }
-    let (title, text) = match watched.page {
-        WatchLowerPane::Overview => ("details", details(watched, width)),
-        WatchLowerPane::Decisions => (
-            "decisions",
-            watched
-                .decisions
-                .iter()
-                .rev()
-                .map(|entry| wrap::labelled(&decision(entry), width))
-                .collect(),
-        ),
+    let (title, text) = match state.page {
+        WatchLowerPane::Overview => ("details", details(state, width)),
+        WatchLowerPane::Decisions => {
+            let newest_first = state.decisions.iter().rev().map(decision);
+            ("decisions", newest_first.map(|line| wrap::labelled(&line, width)).collect())
+        }
         WatchLowerPane::Help => ("help", wrap::labelled(HELP, width)),
     };
     // A word that is longer than a line continues in the next one.
-    let text: Vec<Vec<char>> = text
-        .lines()
-        .map(|line| if line.is_empty() { " " } else { line }.chars().collect())
-        .collect();
-    let lines: Vec<Line<'_>> = text
-        .iter()
-        .flat_map(|line| line.chunks(width.max(1)))
-        .map(|part| String::from_iter(part).into())
-        .collect();
-    let hidden = u16::try_from(lines.len())
-        .unwrap_or(u16::MAX)
-        .saturating_sub(body.height.saturating_sub(1));
-    watched.scroll = watched.scroll.min(hidden);
-    let title = match hidden - watched.scroll {
+    let mut lines = Vec::new();
+    for line in text.lines() {
+        let chars = Vec::from_iter(if line.is_empty() { " " } else { line }.chars());
+        lines.extend(chars.chunks(width.max(1)).map(|part| Line::from(String::from_iter(part))));
+    }
+    let line_count = u16::try_from(lines.len()).unwrap_or(u16::MAX);
+    let hidden = line_count.saturating_sub(body.height.saturating_sub(1));
+    state.scroll = state.scroll.min(hidden);
+    let title = match hidden - state.scroll {
         0 => title.to_owned(),
         below => format!("{title} (↓ {below} more)"),
     };
-    frame.render_widget(
-        Paragraph::new(lines).scroll((watched.scroll, 0)).block(section(&title)),
-        body,
-    );
+    let pane = Paragraph::new(lines).scroll((state.scroll, 0)).block(section(&title));
+    frame.render_widget(pane, body);
 }
 
-fn headline(watched: &ScreenState, width: usize) -> Line<'static> {
-    let age = seconds(watched.age_ms);
-    let (text, colour) = match &watched.status {
-        None if watched.failure.is_none() => ("Asking the cluster ...".to_owned(), Color::Yellow),
+fn headline(state: &ScreenState, width: usize) -> Line<'static> {
+    let age = seconds(state.age_ms);
+    let (text, colour) = match &state.status {
+        None if state.failure.is_none() => ("Asking the cluster ...".to_owned(), Color::Yellow),
         None => (format!("NO ANSWER for {age}."), Color::Red),
-        Some(_) if watched.failure.is_some() || watched.age_ms > STALE_MS => {
+        Some(_) if state.failure.is_some() || state.age_ms > STALE_MS => {
             (format!("NO ANSWER for {age}. What follows is out of date."), Color::Red)
         }
         Some(status) => {
@@ -112,14 +100,14 @@ fn headline(watched: &ScreenState, width: usize) -> Line<'static> {
 }
 
 /// Draws nodes, latency and decisions. Returns the space that is left for the details.
-fn overview(watched: &ScreenState, status: &Status, frame: &mut Frame<'_>, area: Rect) -> Rect {
+fn overview(state: &ScreenState, status: &Status, frame: &mut Frame<'_>, area: Rect) -> Rect {
     let rows = 1 + status.nodes.len() as u16;
     let left = area.height.saturating_sub(rows);
     let heights = [Length(rows), Fill(1), Length((left / 4).min(6)), Length(left / 3)];
     let [table, details, graph, decisions] = Layout::vertical(heights).areas(area);
-    frame.render_widget(nodes(status, watched.age_ms, area.width.into()), table);
-    frame.render_widget(latency(watched, area.width.into()), graph);
-    let newest = watched.decisions.iter().rev().take(decisions.height.into());
+    frame.render_widget(nodes(status, state.age_ms, area.width.into()), table);
+    frame.render_widget(latency(state, area.width.into()), graph);
+    let newest = state.decisions.iter().rev().take(decisions.height.into());
     let lines: Vec<Line<'_>> = newest
         .map(|entry| shorten(&decision(entry), usize::from(area.width).max(1)).into())
         .collect();
@@ -151,10 +139,10 @@ fn nodes(status: &Status, age_ms: u64, width: usize) -> Table<'static> {
         .header(header)
 }
 
-fn latency(watched: &ScreenState, width: usize) -> Sparkline<'static> {
-    let shown = || watched.latencies.iter().take(width).copied();
-    let span = shown().count();
-    let most = shown().flatten().max();
+fn latency(state: &ScreenState, width: usize) -> Sparkline<'static> {
+    let visible = || state.latencies.iter().take(width).copied();
+    let span = visible().count();
+    let most = visible().flatten().max();
     let title = match most {
         Some(us) => {
             format!("commit latency, last {span} s, top {}", milliseconds(us as f64 / 1000.0))
@@ -163,14 +151,14 @@ fn latency(watched: &ScreenState, width: usize) -> Sparkline<'static> {
     };
     // Every second with commits has a bar, also beside a much slower one.
     let least = most.unwrap_or(0).div_ceil(8);
-    let bars = shown().map(|us| us.map(|us| us.max(least)));
+    let bars = visible().map(|us| us.map(|us| us.max(least)));
     Sparkline::default().data(bars).direction(RenderDirection::RightToLeft).block(section(&title))
 }
 
-fn details(watched: &ScreenState, width: usize) -> String {
-    let failure = watched.failure.iter().flat_map(|why| why.lines());
+fn details(state: &ScreenState, width: usize) -> String {
+    let failure = state.failure.iter().flat_map(|why| why.lines());
     let mut text: String = failure.map(|line| wrap::paragraph(line, width)).collect();
-    if let Some(status) = &watched.status {
+    if let Some(status) = &state.status {
         // On a small screen, the suggested command matters most.
         let summary = render::summary(status, width);
         let details = render::details(status, width);

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use packmaster_core::admin::model::{NodeStatus, Status, Verdict};
+use packmaster_core::admin::words::NodeRole;
 use packmaster_core::control::Role;
 use packmaster_core::node::{Action, Core, Input, Setup, Timing, start};
 use packmaster_core::raft::asks_for_vote;
@@ -32,14 +33,12 @@ const CLIENT_US: u64 = 1000;
 /// A killed node is dialled this often.
 const DIAL_EVERY_US: u64 = 250_000;
 
-/// The simulated durations of a disk sync and of a message's delivery.
 #[derive(Default)]
 pub struct SimulatedDelays {
     pub sync_us: u64,
     pub one_way_us: u64,
 }
 
-/// A simulated node with its disk and its client.
 struct SimulatedNode {
     name: String,
     /// The node's core. `None` if its process has exited.
@@ -49,7 +48,6 @@ struct SimulatedNode {
     client: SimulatedCounterClient,
 }
 
-/// The simulated cluster: its nodes, network and clock.
 #[derive(Default)]
 pub struct SimulatedCluster {
     nodes: Vec<SimulatedNode>,
@@ -79,11 +77,11 @@ impl SimulatedCluster {
             id: id(index).0,
             name: row.name.clone(),
             peer: row.addresses.peer.clone(),
-            role: ["learner", "witness"]
-                .into_iter()
-                .find(|role| *role == row.role)
-                .unwrap_or("voter")
-                .into(),
+            role: if row.is(NodeRole::Learner) || row.is(NodeRole::Witness) {
+                row.role.clone()
+            } else {
+                "voter".into()
+            },
             priority: row.priority,
             may_be_master: row.may_be_master,
             ..Member::default()
@@ -108,10 +106,8 @@ impl SimulatedCluster {
     }
 
     pub fn index(&self, name: &str) -> usize {
-        self.nodes
-            .iter()
-            .position(|node| node.name == name)
-            .expect("the name is from the same status")
+        let index = self.nodes.iter().position(|node| node.name == name);
+        index.expect("the name is from the same status")
     }
 
     pub fn is_running(&self, node: usize) -> bool {
@@ -121,7 +117,7 @@ impl SimulatedCluster {
     /// Connects the nodes, and runs until they have a master, with this Raft leader.
     pub fn form(&mut self, leader: usize) -> Result<()> {
         for node in 0..self.nodes.len() {
-            self.tell_others(node, 0, || Input::PeerUp { peer: id(node) });
+            self.queue_for_other_nodes(node, 0, || Input::PeerUp { peer: id(node) });
         }
         self.favourite = Some(leader);
         while self.status(leader)?.verdict != Verdict::Healthy {
@@ -143,12 +139,8 @@ impl SimulatedCluster {
             self.put(*node, 0, Input::ClientOpened { conn: CONN, access: Default::default() })
         });
         let given = self.exchange(master, vec![b'M', with_data.len() as u8 + 1]);
-        let oids = given
-            .as_chunks()
-            .0
-            .iter()
-            .map(|bytes| u64::from_be_bytes(*bytes))
-            .filter(|oid| *oid != 0);
+        let (chunks, _) = given.as_chunks();
+        let oids = chunks.iter().map(|bytes| u64::from_be_bytes(*bytes)).filter(|oid| *oid != 0);
         let records: Vec<_> =
             oids.clone().map(|oid| record(oid, 0, &[])).chain([record(0, 0, &given)]).collect();
         self.exchange(master, b"C".to_vec());
@@ -175,7 +167,7 @@ impl SimulatedCluster {
         self.nodes[node].client.is_closed = true;
         // The connections are reset, and the next attempt is refused.
         for (ways, refused) in [(1, false), (3, true)] {
-            self.tell_others(node, ways * self.delays.one_way_us, || Input::PeerDown {
+            self.queue_for_other_nodes(node, ways * self.delays.one_way_us, || Input::PeerDown {
                 peer: id(node),
                 refused,
             });
@@ -193,20 +185,16 @@ impl SimulatedCluster {
     }
 
     pub fn seen_by_clients(&self) -> Vec<ClientObservations> {
-        self.nodes
-            .iter()
-            .filter(|node| !node.is_witness)
-            .map(|node| node.client.seen(&node.name, self.now_us))
-            .collect()
+        let with_data = self.nodes.iter().filter(|node| !node.is_witness);
+        with_data.map(|node| node.client.seen(&node.name, self.now_us)).collect()
     }
 
     /// How many acknowledged commits are missing from this node's file.
     pub fn lost_commits(&self, master: usize) -> Result<u64> {
         let shelf = Shelf::open(&self.nodes[master].disk, CURRENT)?.shelf;
         let mut lost = 0;
-        for (client, oid) in
-            self.nodes.iter().filter_map(|node| Some((&node.client, node.client.oid?)))
-        {
+        for SimulatedNode { client, .. } in &self.nodes {
+            let Some(oid) = client.oid else { continue };
             let stored = shelf.load(Oid(oid))?.and_then(|record| record.last_chunk().copied());
             lost += client.acknowledged.saturating_sub(stored.map_or(0, u64::from_be_bytes));
         }
@@ -241,11 +229,8 @@ impl SimulatedCluster {
     pub fn run(&mut self, us: u64) {
         let end_us = self.now_us + us;
         loop {
-            let timers = self
-                .nodes
-                .iter()
-                .zip(0..)
-                .filter_map(|(member, node)| Some((member.core.as_ref()?.deadline(), node)));
+            let nodes = self.nodes.iter().enumerate();
+            let timers = nodes.filter_map(|(at, node)| Some((node.core.as_ref()?.deadline(), at)));
             // A tick takes time, so that a core that is always due does not stop the clock.
             let (tick_us, due) =
                 timers.min().map_or((u64::MAX, 0), |(at, node)| (at.max(self.now_us + 10), node));
@@ -264,7 +249,8 @@ impl SimulatedCluster {
         if let Input::PeerDown { peer, refused: true } = input {
             self.put(node, DIAL_EVERY_US, Input::PeerDown { peer, refused: true });
         }
-        let (Some(core), mut out) = (&mut self.nodes[node].core, Vec::new()) else { return };
+        let Some(core) = &mut self.nodes[node].core else { return };
+        let mut out = Vec::new();
         core.step(Now { mono_us: self.now_us, wall_us: self.now_us }, input, &mut out);
         out.into_iter().for_each(|action| self.act(node, action));
     }
@@ -314,18 +300,15 @@ impl SimulatedCluster {
         let is_lost = self.cuts.contains(&(from, to))
             || (campaigns && self.favourite.is_some_and(|favourite| favourite != from));
         if !is_lost {
-            self.put(
-                to,
-                self.delays.one_way_us,
-                Input::Peer { from: id(from), from_disk: uuid(from), message },
-            );
+            let input = Input::Peer { from: id(from), from_disk: uuid(from), message };
+            self.put(to, self.delays.one_way_us, input);
         }
     }
 
-    fn tell_others(&mut self, node: usize, after_us: u64, input: impl Fn() -> Input) {
-        (0..self.nodes.len())
-            .filter(|other| *other != node)
-            .for_each(|other| self.put(other, after_us, input()));
+    fn queue_for_other_nodes(&mut self, node: usize, after_us: u64, input: impl Fn() -> Input) {
+        for other in (0..self.nodes.len()).filter(|other| *other != node) {
+            self.put(other, after_us, input());
+        }
     }
 
     fn put(&mut self, node: usize, after_us: u64, input: Input) {
