@@ -52,7 +52,7 @@ pub fn run(verb: Verb) -> ExitCode {
         Verb::Verify(args) => ("verify", args, true),
     };
     let place = args.archive.strip_prefix("archive:").unwrap_or(&args.archive);
-    let found = args
+    let inventory = args
         .identity
         .keys()
         .map_err(|error| error_text(&error))
@@ -61,9 +61,13 @@ pub fn run(verb: Verb) -> ExitCode {
             inspect_with(&store, reads_all, &mut progress())
                 .map_err(|error| format!("{place}: {error}"))
         });
-    match (&found, args.output) {
-        (Ok(found), ReplicateOutputFormat::Text) => print(&as_text(found, place, reads_all)),
-        (Ok(found), ReplicateOutputFormat::Json) => print(&as_json(found, reads_all).to_string()),
+    match (&inventory, args.output) {
+        (Ok(inventory), ReplicateOutputFormat::Text) => {
+            print(&as_text(inventory, place, reads_all))
+        }
+        (Ok(inventory), ReplicateOutputFormat::Json) => {
+            print(&as_json(inventory, reads_all).to_string())
+        }
         (Err(why), output) => {
             errln!("packmaster archive {name}: {why}");
             if output == ReplicateOutputFormat::Json {
@@ -71,23 +75,20 @@ pub fn run(verb: Verb) -> ExitCode {
             }
         }
     }
-    ExitCode::from(u8::from(!found.is_ok_and(|found| found.is_sound())))
+    ExitCode::from(u8::from(!inventory.is_ok_and(|inventory| inventory.is_sound())))
 }
 
-fn as_text(found: &RestorableInventory, place: &str, reads_all: bool) -> String {
+fn as_text(inventory: &RestorableInventory, place: &str, reads_all: bool) -> String {
     let mut lines = Vec::new();
-    let newest = found.ranges.last().map(|range| range.timeline);
-    for (nth, range) in found.ranges.iter().enumerate() {
-        let before = nth.checked_sub(1).map(|before| &found.ranges[before]);
+    let newest = inventory.ranges.last().map(|range| range.timeline);
+    for (nth, range) in inventory.ranges.iter().enumerate() {
+        let before = nth.checked_sub(1).map(|before| &inventory.ranges[before]);
         if before.is_none_or(|before| before.timeline != range.timeline) {
             let cluster = range.cluster.as_ref().map(|name| format!(" of the cluster {name}"));
+            let cluster = cluster.unwrap_or_default();
             let role =
                 if Some(range.timeline) == newest { "the newest" } else { "ended by a rollback" };
-            lines.push(format!(
-                "Timeline {}{}, {role}",
-                range.timeline,
-                cluster.unwrap_or_default()
-            ));
+            lines.push(format!("Timeline {}{cluster}, {role}", range.timeline));
         }
         if let Some((last, first)) = before.and_then(|before| gap(before, range)) {
             lines.push(format!(
@@ -103,18 +104,15 @@ fn as_text(found: &RestorableInventory, place: &str, reads_all: bool) -> String 
                 lines.push(format!("    to   {}, {}", words::point(*last), HumanBytes(*bytes)));
             }
             (Some(whole), _) => {
-                lines.push(format!(
-                    "    a plain Durus file of {}, without seqs and times",
-                    HumanBytes(whole.bytes)
-                ));
+                let size = HumanBytes(whole.bytes);
+                lines.push(format!("    a plain Durus file of {size}, without seqs and times"));
             }
             (None, _) => lines.push("    nothing can be restored".to_owned()),
         }
-        if let Some(current_us) = range.current_us.filter(|_| nth + 1 == found.ranges.len()) {
-            lines.push(format!(
-                "    the database had no newer commit as of {}",
-                words::time(current_us)
-            ));
+        if nth + 1 == inventory.ranges.len()
+            && let Some(time) = range.current_us.map(words::time)
+        {
+            lines.push(format!("    the database had no newer commit as of {time}"));
         }
         lines.push(format!("    {}", printable(&encryption_text(&range.encryption))));
         match &range.fault {
@@ -126,9 +124,9 @@ fn as_text(found: &RestorableInventory, place: &str, reads_all: bool) -> String 
             None => {}
         }
     }
-    lines.extend(found.faults.iter().map(|fault| format!("NOT WHOLE: {fault}")));
-    lines.extend(found.remarks.iter().map(|remark| format!("note: {remark}")));
-    if found.ranges.last().is_some_and(|newest| newest.fault.is_some()) {
+    lines.extend(inventory.faults.iter().map(|fault| format!("NOT WHOLE: {fault}")));
+    lines.extend(inventory.remarks.iter().map(|remark| format!("note: {remark}")));
+    if inventory.ranges.last().is_some_and(|newest| newest.fault.is_some()) {
         lines.push(format!(
             "Each range above ends before its first fault. To write the newest folder again, run `replicate --archive \
              {}` on its replica with --verify-all.",
@@ -147,22 +145,20 @@ fn encryption_text(encryption: &FolderRecipients) -> String {
         FolderRecipients::Unknown(keys) if keys.is_empty() => {
             "encrypted by an earlier version, which did not record the key".to_owned()
         }
-        FolderRecipients::Unknown(keys) => {
-            format!(
-                "encrypted by an earlier version, with changing keys; may need the secret keys of {}",
-                keys.join(" and ")
-            )
-        }
+        FolderRecipients::Unknown(keys) => format!(
+            "encrypted by an earlier version, with changing keys; may need the secret keys of {}",
+            keys.join(" and ")
+        ),
     }
 }
 
-fn as_json(found: &RestorableInventory, reads_all: bool) -> serde_json::Value {
+fn as_json(inventory: &RestorableInventory, reads_all: bool) -> serde_json::Value {
     let time = |point: Option<TransactionRef>| {
         point.filter(|point| point.time_us > 0).map(|point| words::time(point.time_us))
     };
     let range = |range: &RestorableRange| {
         let last = range.whole.as_ref().and_then(|whole| whole.last);
-        let first = range.first.filter(|_| last.is_some());
+        let first = last.and(range.first);
         let (FolderRecipients::To(recipients) | FolderRecipients::Unknown(recipients)) =
             &range.encryption;
         json!({
@@ -175,12 +171,12 @@ fn as_json(found: &RestorableInventory, reads_all: bool) -> serde_json::Value {
             "whole": range.fault.is_none(), "fault": range.fault, "needs_identity": range.needs_identity,
         })
     };
-    let gaps = found.ranges.windows(2).filter_map(|pair| gap(&pair[0], &pair[1]));
+    let gaps = inventory.ranges.windows(2).filter_map(|pair| gap(&pair[0], &pair[1]));
     let gaps =
         gaps.map(|(last, first)| json!({"first_seq": last.seq + 1, "last_seq": first.seq - 1}));
     json!({
-        "outcome": if found.is_sound() { "whole" } else { "not whole" }, "verified": reads_all,
-        "ranges": found.ranges.iter().map(range).collect::<Vec<_>>(), "gaps": gaps.collect::<Vec<_>>(),
-        "faults": found.faults, "notes": found.remarks,
+        "outcome": if inventory.is_sound() { "whole" } else { "not whole" }, "verified": reads_all,
+        "ranges": inventory.ranges.iter().map(range).collect::<Vec<_>>(), "gaps": gaps.collect::<Vec<_>>(),
+        "faults": inventory.faults, "notes": inventory.remarks,
     })
 }

@@ -25,11 +25,8 @@ use packmaster_server::config::OutputFormat;
 use super::{error_text, style, word_of};
 use crate::client::durus::{CommitAnswer, DurusClient, Socket, record, root};
 
-/// Number of objects in one commit while they are created.
 const MAKE_BATCH: usize = 500;
-/// Greatest number of oids that one request can ask for.
 const OIDS_MAX: usize = 255;
-/// Latencies are capped at this value, in microseconds.
 const LATENCY_US_MAX: u64 = 600_000_000;
 
 #[derive(Debug, clap::Args)]
@@ -108,13 +105,9 @@ impl BenchMeasurements {
 pub fn run(mut args: Args) -> ExitCode {
     let listed = args.address.iter().flat_map(|list| split_list(list));
     args.address = listed.map(|address| with_port(&address, DURUS_PORT)).collect();
-    match bench(&args) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            errln!("{}", error_text(&error));
-            ExitCode::FAILURE
-        }
-    }
+    let Err(error) = bench(&args) else { return ExitCode::SUCCESS };
+    errln!("{}", error_text(&error));
+    ExitCode::FAILURE
 }
 
 fn bench(args: &Args) -> Result<()> {
@@ -179,26 +172,19 @@ fn store(client: &mut DurusClient, records: &[(u64, Vec<u8>)]) -> Result<()> {
 fn measure(args: &Args, clients: Vec<Socket>, oids: &[u64]) -> Result<(BenchMeasurements, f64)> {
     let stop = AtomicBool::new(false);
     let requests = AtomicU64::new(0);
-    let all = Barrier::new(threads(clients.len()) + 1);
+    let start_barrier = Barrier::new(threads(clients.len()) + 1);
     let bar = ProgressBar::new(args.time.as_millis() as u64)
         .with_style(style("{bar:40} {percent}% {msg}"));
     let mut total = BenchMeasurements::new()?;
-    let mut seconds = 0.0;
-    std::thread::scope(|scope| -> Result<()> {
-        let stop = &stop;
-        let requests = &requests;
-        let all = &all;
-        let workers: Vec<_> = share(args, clients, oids)
-            .into_iter()
-            .map(|(sockets, mut mine)| {
-                scope.spawn(move || {
-                    all.wait();
-                    work(args, sockets, &mut mine, stop, requests)
-                })
-            })
-            .collect();
+    let run_clients = |(sockets, mut generators): (Vec<Socket>, Vec<RequestGenerator<'_>>)| {
+        start_barrier.wait();
+        work(args, sockets, &mut generators, &stop, &requests)
+    };
+    let seconds = std::thread::scope(|scope| -> Result<f64> {
+        let shares = share(args, clients, oids).into_iter();
+        let workers = Vec::from_iter(shares.map(|clients| scope.spawn(|| run_clients(clients))));
         let began = Instant::now();
-        all.wait();
+        start_barrier.wait();
         while began.elapsed() < args.time && !workers.iter().any(|worker| worker.is_finished()) {
             std::thread::sleep(Duration::from_millis(50).min(args.time));
             bar.set_position(began.elapsed().as_millis() as u64);
@@ -211,8 +197,7 @@ fn measure(args: &Args, clients: Vec<Socket>, oids: &[u64]) -> Result<(BenchMeas
             total.add(&done.context("a client failed")?)?;
         }
         // The last requests are counted, so their time is, too.
-        seconds = began.elapsed().as_secs_f64();
-        Ok(())
+        Ok(began.elapsed().as_secs_f64())
     })?;
     bar.finish_and_clear();
     Ok((total, seconds))
@@ -224,17 +209,15 @@ fn threads(clients: usize) -> usize {
     (cores / 2).clamp(1, clients)
 }
 
-/// Distributes the clients over the threads.
 fn share<'a>(
     args: &'a Args,
     clients: Vec<Socket>,
     oids: &'a [u64],
 ) -> Vec<(Vec<Socket>, Vec<RequestGenerator<'a>>)> {
     let count = clients.len();
-    let threads = threads(clients.len());
+    let threads = threads(count);
     let mut shares: Vec<_> = (0..threads).map(|_| (Vec::new(), Vec::new())).collect();
     for (nth, socket) in clients.into_iter().enumerate() {
-        // The objects that only this client stores.
         let own = oids.iter().copied().skip(nth).step_by(count).collect();
         let (sockets, workers) = &mut shares[nth % threads];
         sockets.push(socket);
@@ -257,8 +240,7 @@ fn work(
         total.objects += outcome.objects;
         total.bytes += outcome.bytes;
         total.conflicts += u64::from(outcome.conflict);
-        let recorded = total.latency_us.record(us.clamp(1, LATENCY_US_MAX));
-        recorded.map_err(std::io::Error::other)
+        total.latency_us.record(us.clamp(1, LATENCY_US_MAX)).map_err(std::io::Error::other)
     };
     drive::drive(sockets, stop, requests, next, count)?;
     Ok(total)

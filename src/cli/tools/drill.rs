@@ -25,7 +25,8 @@ use packmaster_server::errln;
 use packmaster_server::system::fail;
 use report::{DrillVerdict, Report, StepReport};
 use site::DrillDeployment;
-use steps::{AllowedClientImpact, Drill, LONG, SHORT, STEPS, Step};
+use steps::AllowedClientImpact::{Commits, Connections, OnlyCommits};
+use steps::{Drill, LONG, SHORT, STEPS, Step};
 
 use super::playground::{PlaygroundDirectory, PlaygroundOutputFormat, StopSignalCount};
 use super::{error_text, print, stamp};
@@ -99,7 +100,7 @@ fn drill_and_report(args: &Args) -> Result<DrillVerdict> {
         old_program,
     };
     errln!("Running the drill on its own cluster in {}. Ctrl-C ends it.\n", home.path().display());
-    let mut report = take_steps(drill, &stop, args.short, durus_version);
+    let mut report = take_steps(drill, args.short, durus_version);
     if report.verdict == DrillVerdict::Failed || args.data.is_some() {
         report.directory = Some(home.keep().display().to_string());
     }
@@ -125,25 +126,17 @@ fn old_program(given: &Path) -> Result<PathBuf> {
 }
 
 /// Runs the steps until one fails. All processes have exited when this returns.
-fn take_steps(
-    mut drill: Drill,
-    stop: &StopSignalCount,
-    short: bool,
-    durus_version: String,
-) -> Report {
+fn take_steps(mut drill: Drill, short: bool, durus_version: String) -> Report {
     let began = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
     let clock = Instant::now();
     let mut steps = Vec::new();
     let mut verdict = DrillVerdict::Passed;
     for (index, step) in STEPS.iter().enumerate() {
         let _ = write!(std::io::stderr(), "{:2}/{} {:20} ", index + 1, STEPS.len(), step.name);
-        let report = take_step(&mut drill, step);
+        let (report, step_verdict) = take_step(&mut drill, step);
         errln!("{}", report.outcome());
-        if let Some(error) = &report.error {
-            let is_signal = stop.asked() && error == shell::INTERRUPTED;
-            verdict = if is_signal { DrillVerdict::Interrupted } else { DrillVerdict::Failed };
-        }
         steps.push(report);
+        verdict = step_verdict;
         if verdict != DrillVerdict::Passed {
             break;
         }
@@ -165,7 +158,7 @@ fn take_steps(
     }
 }
 
-fn take_step(drill: &mut Drill, step: &Step) -> StepReport {
+fn take_step(drill: &mut Drill, step: &Step) -> (StepReport, DrillVerdict) {
     let from = drill.clients.checked_until;
     let began = Instant::now();
     let mut what_happened = None;
@@ -178,25 +171,24 @@ fn take_step(drill: &mut Drill, step: &Step) -> StepReport {
         result.and_then(|()| drill.work_for(drill.size.dwell)).and_then(|()| drill.check_data());
     let tally = drill.clients.tally_since(from);
     let result = result.and_then(|()| {
-        let may_break =
-            matches!(step.cost, AllowedClientImpact::Connections | AllowedClientImpact::Commits);
-        ensure!(
-            may_break || tally.errors.is_empty(),
-            "clients have lost connections: {:?}",
-            tally.errors
-        );
+        let may_break = matches!(step.cost, Connections | Commits);
+        let errors = &tally.errors;
+        ensure!(may_break || errors.is_empty(), "clients have lost connections: {errors:?}");
         Ok(())
     });
-    StepReport {
+    let verdict = match &result {
+        Ok(()) => DrillVerdict::Passed,
+        Err(error) if error.is::<shell::Interrupted>() => DrillVerdict::Interrupted,
+        Err(_) => DrillVerdict::Failed,
+    };
+    let report = StepReport {
         name: step.name,
         what_happened,
         error: result.err().map(|error| error_text(&error)),
         seconds,
-        may_lose_commits: matches!(
-            step.cost,
-            AllowedClientImpact::Commits | AllowedClientImpact::OnlyCommits
-        ),
+        may_lose_commits: matches!(step.cost, Commits | OnlyCommits),
         tally,
         commands: drill.site.shell.take_typed(),
-    }
+    };
+    (report, verdict)
 }

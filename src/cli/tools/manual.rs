@@ -41,18 +41,13 @@ pub fn completions(args: CompletionsArgs, mut command: Command) -> ExitCode {
 }
 
 pub fn man(ManArgs { dir }: ManArgs, command: Command) -> ExitCode {
-    match fs::create_dir_all(&dir)
-        .and_then(|()| clap_mangen::generate_to(with_paragraphs(command), &dir))
-    {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            errln!(
-                "packmaster man: cannot write to {}: {error}. Use sudo, or another directory",
-                dir.display()
-            );
-            ExitCode::FAILURE
-        }
-    }
+    let write_pages = |()| clap_mangen::generate_to(with_paragraphs(command), &dir);
+    let Err(error) = fs::create_dir_all(&dir).and_then(write_pages) else {
+        return ExitCode::SUCCESS;
+    };
+    let dir = dir.display();
+    errln!("packmaster man: cannot write to {dir}: {error}. Use sudo, or another directory");
+    ExitCode::FAILURE
 }
 
 /// A manual page joins lines, so the examples need a paragraph of their own.
@@ -64,7 +59,6 @@ fn with_paragraphs(command: Command) -> Command {
     command.mut_subcommands(with_paragraphs)
 }
 
-/// The width of help, in columns.
 const WIDTH: usize = 80;
 
 /// Formats the help of a command and of all its subcommands to fit a terminal.
@@ -89,7 +83,7 @@ fn reflowed(text: &str) -> String {
     let mut out = String::new();
     let mut in_examples = false;
     for line in text.lines() {
-        let heading = line.split_once(": ").filter(|_| line.starts_with("Example"));
+        let heading = line.split_once(": ").filter(|(heading, _)| heading.starts_with("Example"));
         in_examples = heading.is_some() || in_examples && line.starts_with(' ');
         if in_examples {
             out.extend(heading.map(|(heading, _)| format!("\n{heading}:")));

@@ -2,9 +2,7 @@
 
 pub mod archive;
 pub mod bench;
-
 pub mod drill;
-
 pub(crate) mod from_archive;
 mod help_groups;
 pub mod manual;
@@ -18,6 +16,7 @@ pub(crate) mod source_file;
 
 use std::io::{self, Write};
 use std::path::Path;
+use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
@@ -27,6 +26,7 @@ use packmaster_core::storage::{Disk, DiskFile};
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::disk::private;
 pub(crate) use packmaster_server::disk::{destination, last};
+use packmaster_server::system::fail;
 use packmaster_server::terminal::EscapingWriter;
 use time::OffsetDateTime;
 use time::macros::format_description;
@@ -70,12 +70,18 @@ pub(crate) fn error_text(error: &anyhow::Error) -> String {
     text
 }
 
+/// Prints the error of `command`, if there is one, and returns the exit status.
+fn exit(command: &str, result: Result<()>) -> ExitCode {
+    let Err(error) = result else { return ExitCode::SUCCESS };
+    fail(&format!("packmaster {command}"), error_text(&error))
+}
+
 /// The command line of this process with `flag` added, so that a suggested command keeps the user's other flags.
 pub(crate) fn command_with(flag: &str) -> String {
     command_replacing(&[], flag)
 }
 
-/// Like `command_with`, but leaves out these long options and their values.
+/// The command line of this process with `flag` in place of these long options and their values.
 pub(crate) fn command_replacing(options: &[&str], flag: &str) -> String {
     let mut given = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned());
     let mut words = Vec::new();

@@ -13,7 +13,7 @@ use crate::client::Client;
 const CLOCKS_APART_US_MAX: u64 = 1_000_000;
 
 /// Microseconds since 1970-01-01 UTC. A duration counts back from now.
-pub fn time_us(text: &str) -> Result<u64> {
+pub fn parse_time_us(text: &str) -> Result<u64> {
     Ok(start_time(text)?.time_us)
 }
 
@@ -49,7 +49,7 @@ impl PastTime {
     }
 }
 
-/// Like `time_us`, but remembers whether the time is relative.
+/// Like `parse_time_us`, but remembers whether the time is relative.
 pub(crate) fn start_time(text: &str) -> Result<PastTime> {
     let now = wall_us();
     let time = moment_us(text, now, TimeDirection::Past)?;
@@ -57,8 +57,8 @@ pub(crate) fn start_time(text: &str) -> Result<PastTime> {
     Ok(PastTime { time_us: repeated(text, time, now), is_relative })
 }
 
-/// Like `time_us`, for the time of an earlier state. Rejects a future time, whose state is not known yet.
-pub(crate) fn past_time(text: &str) -> Result<PastTime> {
+/// Parses the time of an earlier state. Rejects a future time, whose state is not known yet.
+pub(crate) fn parse_past_time(text: &str) -> Result<PastTime> {
     let now = wall_us();
     let time = moment_us(text, now, TimeDirection::Past)?;
     if time > now {
@@ -71,7 +71,7 @@ pub(crate) fn past_time(text: &str) -> Result<PastTime> {
     start_time(text)
 }
 
-/// Like `time_us`, but a duration counts forward from now. Never returns 0.
+/// Like `parse_time_us`, but a duration counts forward from now. Never returns 0.
 pub(crate) fn future_us(text: &str) -> Result<u64> {
     let now = wall_us();
     Ok(repeated(text, moment_us(text, now, TimeDirection::Future)?, now).max(1))
@@ -119,10 +119,10 @@ mod tests {
 
     #[test]
     fn an_earlier_state_cannot_be_in_the_future() {
-        assert!(past_time("0s").unwrap().is_relative);
-        assert!(!past_time("2020-01-01").unwrap().is_relative);
+        assert!(parse_past_time("0s").unwrap().is_relative);
+        assert!(!parse_past_time("2020-01-01").unwrap().is_relative);
         for text in ["2999-01-01", "in 1h"] {
-            assert!(past_time(text).unwrap_err().to_string().contains("in the future"));
+            assert!(parse_past_time(text).unwrap_err().to_string().contains("in the future"));
         }
     }
 }

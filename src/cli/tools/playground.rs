@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
 use std::time::{Duration, Instant};
 
-use anyhow::Context;
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use chaos::ChaosThreadMessage;
 pub(super) use home::PlaygroundDirectory;
 use indicatif::{ProgressBar, ProgressDrawTarget};
@@ -27,16 +27,13 @@ use nodes::{Node, PlaygroundPlan};
 use packmaster_core::admin::model::{Status, Verdict};
 use packmaster_server::errln;
 use packmaster_server::security::AdminCertSymlinks;
-use packmaster_server::system::fail;
 use relay::Relays;
 pub(super) use stop::StopSignalCount;
 
 use crate::client::Client;
-use crate::tools::{error_text, print, style};
+use crate::tools::{exit, print, style};
 
-/// Interval between checks of the processes.
 const TICK: Duration = Duration::from_millis(50);
-/// Interval between status requests.
 const POLL_EVERY: Duration = Duration::from_millis(200);
 /// Time limit for one status request, including all nodes that are tried.
 const ASK_MAX: Duration = Duration::from_secs(5);
@@ -70,7 +67,7 @@ pub struct Args {
     #[arg(long)]
     tls: bool,
     /// Time after which a dead node is restarted, or `never`
-    #[arg(long, default_value = "5s", value_name = "5s|never", value_parser = restart_after)]
+    #[arg(long, default_value = "5s", value_name = "5s|never", value_parser = parse_restart_delay)]
     restart_after: RestartAfter,
     /// Kill, freeze, cut off and pack at random while clients commit, and check that no commit is lost; if one is,
     /// the exit status is 1
@@ -87,7 +84,6 @@ pub struct Args {
     output: PlaygroundOutputFormat,
 }
 
-/// The format of standard output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum PlaygroundOutputFormat {
     Human,
@@ -98,26 +94,22 @@ pub(super) enum PlaygroundOutputFormat {
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct RestartAfter(Option<Duration>);
 
-fn restart_after(text: &str) -> anyhow::Result<RestartAfter> {
+fn parse_restart_delay(text: &str) -> Result<RestartAfter> {
     if text == "never" {
         return Ok(RestartAfter(None));
     }
     let time = packmaster_core::parse::duration(text);
-    time.map(|time| RestartAfter(Some(time)))
-        .map_err(|why| anyhow::anyhow!("{why}; or use `never`"))
+    time.map(|time| RestartAfter(Some(time))).map_err(|why| anyhow!("{why}; or use `never`"))
 }
 
 /// Runs until a signal arrives. Exit status: 0 stopped as requested, 1 could not start, or `--chaos` has found a fault.
 pub fn run(args: Args) -> ExitCode {
-    match play(&args) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => fail("packmaster playground", error_text(&error)),
-    }
+    exit("playground", play(&args))
 }
 
-fn play(args: &Args) -> anyhow::Result<()> {
+fn play(args: &Args) -> Result<()> {
     let restarts = args.restart_after.0.is_some();
-    anyhow::ensure!(restarts || !args.chaos, "--chaos kills nodes, so give --restart-after a time");
+    ensure!(restarts || !args.chaos, "--chaos kills nodes, so give --restart-after a time");
     let stop = StopSignalCount::on_signals()?;
     let mut home = if args.chaos {
         PlaygroundDirectory::empty("chaos", args.data.as_deref())?
@@ -159,22 +151,22 @@ fn play(args: &Args) -> anyhow::Result<()> {
 
 /// Requests the status in a separate thread, since a suspended node may delay the answer.
 fn observe(mut peers: Vec<String>, stop: StopSignalCount) -> Receiver<Option<Status>> {
-    let (tell, told) = mpsc::channel();
+    let (sender, statuses) = mpsc::channel();
     std::thread::spawn(move || {
         while !stop.asked() {
-            let asked = Instant::now();
+            let began = Instant::now();
             let status = Client::new(peers.clone(), ASK_MAX).status().ok();
-            if asked.elapsed() > POLL_EVERY {
+            if began.elapsed() > POLL_EVERY {
                 // The first node answers slowly, so the next request begins with another one.
                 peers.rotate_left(1);
             }
-            if tell.send(status).is_err() {
+            if sender.send(status).is_err() {
                 return;
             }
             std::thread::sleep(POLL_EVERY);
         }
     });
-    told
+    statuses
 }
 
 /// Watches the nodes after their start.
@@ -193,30 +185,30 @@ struct Supervisor<'a> {
 
 impl Supervisor<'_> {
     /// Runs until asked to stop. Returns an error if the cluster never opened.
-    fn run(&mut self, nodes: &mut [Node]) -> anyhow::Result<()> {
+    fn run(&mut self, nodes: &mut [Node]) -> Result<()> {
         let peers = self.plan.nodes.iter().map(|node| node.peer.clone()).collect();
-        let told = observe(peers, self.stop.clone());
+        let statuses = observe(peers, self.stop.clone());
         // After a signal, the chaos thread counts the commits once more, and then ends by itself.
         while !self.stop.asked() || self.chaos.is_some() {
             for node in nodes.iter_mut() {
                 self.look_after(node)?;
             }
-            while let Ok(status) = told.try_recv() {
+            while let Ok(status) = statuses.try_recv() {
                 self.on_status(status, nodes)?;
             }
             if let Some(ended) = self.follow_chaos(nodes) {
-                self.screen.done("stopping ...");
+                self.screen.show_stopping();
                 return ended;
             }
             self.still_waiting();
             std::thread::sleep(TICK);
         }
-        self.screen.done("stopping ...");
+        self.screen.show_stopping();
         Ok(())
     }
 
     /// Handles the events of the chaos thread. Returns its result when it has ended.
-    fn follow_chaos(&self, nodes: &mut [Node]) -> Option<anyhow::Result<()>> {
+    fn follow_chaos(&self, nodes: &mut [Node]) -> Option<Result<()>> {
         for event in self.chaos.as_ref()?.try_iter() {
             match event {
                 ChaosThreadMessage::Signal(node, signal) => nodes[node].signal(signal),
@@ -225,10 +217,10 @@ impl Supervisor<'_> {
             }
         }
         (self.stop.count() > 1)
-            .then(|| Err(anyhow::anyhow!("stopped before the last count of the commits")))
+            .then(|| Err(anyhow!("stopped before the last count of the commits")))
     }
 
-    fn start_chaos(&mut self) -> anyhow::Result<()> {
+    fn start_chaos(&mut self) -> Result<()> {
         let Some(relays) = self.relays.clone() else { return Ok(()) };
         let options = chaos::Options {
             seed: self.args.seed.unwrap_or_else(|| fastrand::u64(..1_000_000)),
@@ -242,15 +234,13 @@ impl Supervisor<'_> {
 
     /// Restarts a dead node after the configured time. If a node dies before the cluster has opened, the playground
     /// ends.
-    fn look_after(&mut self, node: &mut Node) -> anyhow::Result<()> {
+    fn look_after(&mut self, node: &mut Node) -> Result<()> {
         if let Some(how) = node.newly_dead()? {
             let name = &node.plan.name;
             if !self.opened && !node.removed {
                 let log = node.plan.log.display();
                 let last = node.last_words();
-                anyhow::bail!(
-                    "{name} died during the start ({how}). The end of its log {log}:\n{last}"
-                );
+                bail!("{name} died during the start ({how}). The end of its log {log}:\n{last}");
             }
             if node.removed {
                 self.screen.event(&format!("{name} was removed from the cluster, and has exited"));
@@ -278,7 +268,7 @@ impl Supervisor<'_> {
         Ok(())
     }
 
-    fn on_status(&mut self, status: Option<Status>, nodes: &[Node]) -> anyhow::Result<()> {
+    fn on_status(&mut self, status: Option<Status>, nodes: &[Node]) -> Result<()> {
         let Some(status) = status else {
             if self.opened {
                 self.screen.live("no node answers", "no node answers");
@@ -310,9 +300,9 @@ impl Supervisor<'_> {
     fn still_waiting(&mut self) {
         if !self.opened && self.waiting_since.elapsed() > STILL_WAITING {
             self.waiting_since = Instant::now();
-            let home = self.plan.nodes[0].log.display();
+            let log = self.plan.nodes[0].log.display();
             self.screen
-                .event(&format!("still waiting for the cluster to start serving; see {home}"));
+                .event(&format!("still waiting for the cluster to start serving; see {log}"));
         }
     }
 }
@@ -320,7 +310,7 @@ impl Supervisor<'_> {
 /// Standard error: on a terminal one line that is refreshed in place, otherwise a line for each change.
 struct StatusLine {
     bar: ProgressBar,
-    /// The `gist` of the last line that was written outside a terminal.
+    /// Identifies the last line that was written outside a terminal.
     shown: String,
 }
 
@@ -354,9 +344,9 @@ impl StatusLine {
         self.bar.suspend(|| errln!("{text}"));
     }
 
-    fn done(&self, text: &str) {
+    fn show_stopping(&self) {
         self.bar.finish_and_clear();
-        errln!("{text}");
+        errln!("stopping ...");
     }
 }
 

@@ -31,11 +31,10 @@ pub struct Args {
 }
 
 pub fn run(args: &Args) -> ExitCode {
-    let file = std::fs::read(&args.recording)
-        .with_context(|| format!("read {}", args.recording.display()));
-    match file.and_then(|file| {
-        trace(file, args.all, &mut EscapingWriter(io::BufWriter::new(io::stdout())))
-    }) {
+    let path = &args.recording;
+    let file = std::fs::read(path).with_context(|| format!("read {}", path.display()));
+    let output = || EscapingWriter(io::BufWriter::new(io::stdout()));
+    match file.and_then(|file| trace(file, args.all, &mut output())) {
         Ok(Outcome::Same | Outcome::Survived) => ExitCode::SUCCESS,
         Ok(_) => ExitCode::FAILURE,
         Err(error) => fail("packmaster replay", format!("{error:#}")),
@@ -76,11 +75,8 @@ pub fn trace(file: Vec<u8>, all: bool, to: &mut dyn Write) -> anyhow::Result<Out
     let (from, to) = times.context(
         "the recording has no steps: raise limits.recording_bytes_max in the node's configuration",
     )?;
-    line(format!(
-        "Replayed {steps} steps, {first} to {last}, from {} to {}.",
-        time(from),
-        time(to)
-    ));
+    let period = format!("from {} to {}", time(from), time(to));
+    line(format!("Replayed {steps} steps, {first} to {last}, {period}."));
     line(match &outcome {
         Outcome::Same => "All actions are the same as recorded.".into(),
         Outcome::Panicked(why) => format!("Step {last} panics: {why}"),

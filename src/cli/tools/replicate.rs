@@ -98,7 +98,7 @@ pub struct Args {
     #[arg(long, value_name = "DIR-OR-URL")]
     archive: Option<String>,
     /// How often --follow updates the archive, such as 1m
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = interval,
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_archive_interval,
         requires_all = ["archive", "follow"])]
     archive_every: Duration,
     /// Encrypt the archive to this age public key; can be repeated. The secret key is needed only to restore
@@ -195,11 +195,11 @@ pub fn run(mut args: Args) -> ExitCode {
     ExitCode::from(if is_diverged { DIVERGED } else { 1 })
 }
 
-fn interval(text: &str) -> anyhow::Result<Duration> {
+fn parse_archive_interval(text: &str) -> anyhow::Result<Duration> {
     let limits = Duration::from_millis(100)..=Duration::from_secs(86_400);
-    let interval =
-        Some(packmaster_core::parse::duration(text)?).filter(|interval| limits.contains(interval));
-    interval.ok_or_else(|| anyhow!("expected a duration from 100ms to 24h, such as 10s or 5m"))
+    let interval = packmaster_core::parse::duration(text)?;
+    ensure!(limits.contains(&interval), "expected a duration from 100ms to 24h, such as 10s or 5m");
+    Ok(interval)
 }
 
 fn check(args: &Args) -> anyhow::Result<()> {
@@ -278,27 +278,19 @@ fn prepare(args: &Args) -> anyhow::Result<(Replica, Option<Archiver>)> {
 /// A text that changes with each write to the file. It includes the ctime, since a program can set the mtime back.
 fn stamp(file: &Path) -> Option<String> {
     let meta = file.metadata().ok()?;
-    let changed = (meta.ctime(), meta.ctime_nsec());
-    let modified = (meta.mtime(), meta.mtime_nsec());
-    Some(format!(
-        "{}:{}:{}.{}:{}.{}",
-        meta.ino(),
-        meta.len(),
-        changed.0,
-        changed.1,
-        modified.0,
-        modified.1
-    ))
+    let changed = format!("{}.{}", meta.ctime(), meta.ctime_nsec());
+    let modified = format!("{}.{}", meta.mtime(), meta.mtime_nsec());
+    Some(format!("{}:{}:{changed}:{modified}", meta.ino(), meta.len()))
 }
 
 /// The peer addresses, if the source is a cluster.
 fn node(args: &Args) -> Option<&str> {
-    args.source.strip_prefix("node:").filter(|_| args.host.is_none())
+    if args.host.is_none() { args.source.strip_prefix("node:") } else { None }
 }
 
 /// The directory or URL, if the source is an archive.
 fn archived(args: &Args) -> Option<&str> {
-    args.source.strip_prefix("archive:").filter(|_| args.host.is_none())
+    if args.host.is_none() { args.source.strip_prefix("archive:") } else { None }
 }
 
 fn read_archive(args: &Args, place: &str) -> Result<Arc<Mutex<Reader>>, SourceError> {
@@ -328,11 +320,9 @@ fn reach(args: &Args) -> Result<SharedSource, SourceError> {
             .waiting_for_given(patience);
         return Ok(Arc::new(Mutex::new(nodes)));
     }
-    Ok(match &args.host {
-        None => Arc::new(Mutex::new(LocalFileSource::new(Path::new(&args.source)))),
-        Some(host) => {
-            let remote = RemoteSource::ssh(&args.ssh, host, &args.remote_command, &args.source)?;
-            Arc::new(Mutex::new(remote))
-        }
-    })
+    let Some(host) = &args.host else {
+        return Ok(Arc::new(Mutex::new(LocalFileSource::new(Path::new(&args.source)))));
+    };
+    let remote = RemoteSource::ssh(&args.ssh, host, &args.remote_command, &args.source)?;
+    Ok(Arc::new(Mutex::new(remote)))
 }

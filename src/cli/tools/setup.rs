@@ -22,27 +22,18 @@ use packmaster_server::config::RawConfig;
 use packmaster_server::disk::posix::{DirLock, PosixDisk};
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::node::listen_check::{ListenCheck, check_new_addresses};
-use packmaster_server::system::fail;
 
-use super::error_text;
+use super::exit;
 use crate::client::process;
 use crate::client::units::SystemdUnit;
 
-fn exit(command: &str, result: Result<()>) -> ExitCode {
-    result.map_or_else(
-        |error| fail(&format!("packmaster {command}"), error_text(&error)),
-        |()| ExitCode::SUCCESS,
-    )
-}
-
-/// Like `exit`, for a command that changes system services.
+/// Returns the exit status of a command that changes system services, for which the advice should be to run as root.
 fn exit_preferring_root(command: &str, result: Result<()>) -> ExitCode {
     let code = exit(command, result);
     packmaster_server::sudo::prefer_root();
     code
 }
 
-/// The path, quoted for the shell.
 fn word(path: &Path) -> String {
     quoted(&path.to_string_lossy())
 }
@@ -51,7 +42,7 @@ fn has_database(directory: &Path) -> bool {
     directory.join(CURRENT).symlink_metadata().is_ok()
 }
 
-/// The directories that `claim` would create, the innermost first.
+/// The directories that do not exist yet, the innermost first.
 fn missing_directories(home: &EnrolmentDirectory) -> Vec<PathBuf> {
     let missing = home.path().ancestors().take_while(|path| path.symlink_metadata().is_err());
     missing.map(Path::to_owned).collect()
@@ -127,10 +118,8 @@ fn check_service(home: &EnrolmentDirectory, as_service: bool) -> Result<()> {
 
 fn refuse_if_removed(home: &EnrolmentDirectory) -> Result<()> {
     refuse_if_left(home)?;
-    let notice = home.removal_notice();
-    notice.map_or(Ok(()), |notice| {
-        anyhow::bail!("{notice}\nTo move it away: {}", imported::move_away(home))
-    })
+    let Some(notice) = home.removal_notice() else { return Ok(()) };
+    anyhow::bail!("{notice}\nTo move it away: {}", imported::move_away(home))
 }
 
 fn refuse_if_left(home: &EnrolmentDirectory) -> Result<()> {

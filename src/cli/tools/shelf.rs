@@ -131,16 +131,15 @@ pub fn run(args: Args) -> ExitCode {
         Verb::Import(args) => import::import(&args).map(|()| 0),
         Verb::Serve(args) => serve::serve(&args).map(|()| 0),
     };
+    let is_broken_pipe = |error: &io::Error| error.kind() == io::ErrorKind::BrokenPipe;
     match result {
         Ok(status) => ExitCode::from(status),
-        Err(error) => match error.downcast_ref::<io::Error>().map(io::Error::kind) {
-            // The reader has closed the pipe (`| head`).
-            Some(io::ErrorKind::BrokenPipe) => ExitCode::SUCCESS,
-            _ => {
-                errln!("{}", error_text(&error));
-                ExitCode::FAILURE
-            }
-        },
+        // The reader has closed the pipe (`| head`).
+        Err(error) if error.downcast_ref().is_some_and(is_broken_pipe) => ExitCode::SUCCESS,
+        Err(error) => {
+            errln!("{}", error_text(&error));
+            ExitCode::FAILURE
+        }
     }
 }
 

@@ -16,14 +16,12 @@ use crate::client::durus::{ANSWER_WITHIN, RECORD_BYTES_MAX, Socket, broken, comm
 const POLL_EVERY: Duration = Duration::from_millis(100);
 const READ_BYTES: usize = 256 << 10;
 
-/// The next request of a client.
 pub enum Request {
     Load(Vec<u64>),
     /// Stores (oid, record) pairs, at least one, and ignores the invalidations that are reported in between.
     Commit(Vec<(u64, Vec<u8>)>),
 }
 
-/// The result of a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BenchRequestResult {
     pub objects: u64,
@@ -32,7 +30,7 @@ pub struct BenchRequestResult {
     pub conflict: bool,
 }
 
-/// The state of one client's protocol. `fed` continues with the bytes that have arrived.
+/// The state of one client's protocol, which parses answers as their bytes arrive.
 #[derive(Default)]
 struct ClientProtocolState {
     awaits: ExpectedAnswer,
@@ -40,12 +38,11 @@ struct ClientProtocolState {
     /// For a commit: the data that is sent after the invalidations have arrived.
     data: Vec<u8>,
     stores: BenchRequestResult,
-    /// The answer so far. Bytes before `read` are processed.
+    /// The answer so far, including the bytes that are parsed already.
     buf: Vec<u8>,
     read: usize,
 }
 
-/// The part of the server's answer that a client waits for.
 #[derive(Default)]
 enum ExpectedAnswer {
     #[default]
@@ -62,16 +59,15 @@ impl ClientProtocolState {
         match request {
             Request::Load(oids) => {
                 self.awaits = ExpectedAnswer::Objects(oids.len());
-                let mut ask = Vec::with_capacity(5 + 8 * oids.len());
-                match &oids[..] {
-                    [_] => ask.push(b'L'),
-                    _ => {
-                        ask.push(b'B');
-                        ask.extend_from_slice(&(oids.len() as u32).to_be_bytes());
-                    }
+                let mut message = Vec::with_capacity(5 + 8 * oids.len());
+                if oids.len() == 1 {
+                    message.push(b'L');
+                } else {
+                    message.push(b'B');
+                    message.extend_from_slice(&(oids.len() as u32).to_be_bytes());
                 }
-                ask.extend(oids.iter().flat_map(|oid| oid.to_be_bytes()));
-                Ok(ask)
+                message.extend(oids.iter().flat_map(|oid| oid.to_be_bytes()));
+                Ok(message)
             }
             Request::Commit(records) => {
                 self.awaits = ExpectedAnswer::Invalid;
@@ -116,9 +112,7 @@ impl ClientProtocolState {
                     self.read += 1;
                     break Some(match answer {
                         b'O' => self.stores,
-                        b'I' => {
-                            BenchRequestResult { conflict: true, ..BenchRequestResult::default() }
-                        }
+                        b'I' => BenchRequestResult { objects: 0, bytes: 0, conflict: true },
                         other => {
                             return Err(broken(format!("the answer to a commit was {other:#04x}")));
                         }
@@ -145,7 +139,7 @@ impl ClientProtocolState {
         Some(u32::from_be_bytes(bytes.try_into().expect("four")))
     }
 
-    /// Consumes the answer for one object from `buf`. Returns false if that answer has not arrived completely.
+    /// Consumes the answer for one object. Returns false if that answer has not arrived completely.
     fn object(&mut self) -> io::Result<bool> {
         match self.buf.get(self.read) {
             None => Ok(false),
@@ -177,7 +171,6 @@ impl ClientProtocolState {
 struct BenchClient {
     socket: Socket,
     conversation: ClientProtocolState,
-    /// The time at which the client's current request was sent.
     began: Option<Instant>,
     /// Bytes that could not be sent at once.
     unsent: VecDeque<u8>,
@@ -196,6 +189,12 @@ impl BenchClient {
         }
         self.unsent.extend(rest);
         Ok(())
+    }
+
+    fn begin_request(&mut self, request: Request) -> io::Result<()> {
+        let first = self.conversation.begin(request)?;
+        self.began = Some(Instant::now());
+        self.send(&first)
     }
 
     fn send_rest(&mut self) -> io::Result<()> {
@@ -223,22 +222,19 @@ pub fn drive(
         let conversation = ClientProtocolState::default();
         clients.push(BenchClient { socket, conversation, began: None, unsent: VecDeque::new() });
     }
-    let mut busy = 0;
     for (nth, client) in clients.iter_mut().enumerate() {
-        let first = client.conversation.begin(next(nth))?;
-        client.began = Some(Instant::now());
-        client.send(&first)?;
-        busy += 1;
+        client.begin_request(next(nth))?;
     }
-    let mut heard = Instant::now();
+    let mut busy = clients.len();
+    let mut last_event_time = Instant::now();
     while busy > 0 {
         poll.poll(&mut events, Some(POLL_EVERY)).or_else(|error| match error.kind() {
             ErrorKind::Interrupted => Ok(()),
             _ => Err(error),
         })?;
         if !events.is_empty() {
-            heard = Instant::now();
-        } else if heard.elapsed() > ANSWER_WITHIN {
+            last_event_time = Instant::now();
+        } else if last_event_time.elapsed() > ANSWER_WITHIN {
             let why = format!("no answer for {} s", ANSWER_WITHIN.as_secs());
             return Err(io::Error::new(ErrorKind::TimedOut, why));
         }
@@ -262,12 +258,10 @@ pub fn drive(
                     let began = client.began.take().expect("a request was under way");
                     done(outcome, began.elapsed())?;
                     requests.fetch_add(1, Ordering::Relaxed);
-                    busy -= 1;
-                    if !stop.load(Ordering::Relaxed) {
-                        let first = client.conversation.begin(next(nth))?;
-                        client.began = Some(Instant::now());
-                        client.send(&first)?;
-                        busy += 1;
+                    if stop.load(Ordering::Relaxed) {
+                        busy -= 1;
+                    } else {
+                        client.begin_request(next(nth))?;
                     }
                 }
                 // A short read has emptied the socket, and new data causes another event.

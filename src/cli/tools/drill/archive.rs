@@ -74,26 +74,27 @@ impl ArchiveLocations {
 pub fn wait_until_current(site: &mut DrillDeployment, wanted: Time) -> Result<Time> {
     let mut wait = site.shell.wait("the archive to be up to date", POLL);
     loop {
-        let asked = now();
-        let of = |status: &Status| status.backups.archive.clone();
-        let archive = site.wait_for("the status to show the archive", (0, ""), of)?;
+        let request_time = now();
+        let archive_of = |status: &Status| status.backups.archive.clone();
+        let archive = site.wait_for("the status to show the archive", (0, ""), archive_of)?;
         if let Some(fault) = &archive.fault {
             bail!("the archive is incomplete: {fault}");
         }
         if let Some(gap) = &archive.gap {
             bail!("the archive has a gap {gap}");
         }
-        let present = match (archive.behind_seconds, archive.error) {
+        let progress = match (archive.behind_seconds, archive.error) {
             (None, Some(error)) => bail!("the archive cannot be written: {error}"),
             (None, None) => "Nothing is written yet.".to_owned(),
             (Some(behind), error) => {
-                let complete_until = asked.saturating_sub(((behind + ROUNDING_S) * 1e9) as Time);
+                let complete_until =
+                    request_time.saturating_sub(((behind + ROUNDING_S) * 1e9) as Time);
                 if behind <= BEHIND_MAX_S && complete_until >= wanted {
                     return Ok(complete_until);
                 }
                 format!("It is {behind:.1} s behind. {}", error.unwrap_or_default())
             }
         };
-        wait.pause(&present)?;
+        wait.pause(&progress)?;
     }
 }

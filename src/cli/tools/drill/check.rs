@@ -10,6 +10,8 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 use serde::{Deserialize, Serialize};
 
+use self::RecordedCommitOutcome::{Acknowledged, Conflict, Unknown};
+
 /// Nanoseconds of the machine's monotonic clock.
 pub type Time = u64;
 /// Identifies one commit. 0 is the last entry of an empty book.
@@ -66,7 +68,6 @@ struct RecordedRead {
     seen: Vec<BookState>,
 }
 
-/// A commit that a client has recorded.
 #[derive(Debug)]
 struct RecordedCommit {
     tag: Tag,
@@ -83,7 +84,6 @@ enum RecordedCommitOutcome {
     Unknown,
 }
 
-/// A period of time.
 #[derive(Clone, Copy, Debug)]
 pub struct TimePeriod {
     pub from: Time,
@@ -105,12 +105,11 @@ impl TimePeriod {
 pub struct RecordedRestore {
     /// The time of the restored state. No commit was in progress then.
     pub state: Time,
-    /// The time at which `ctl restore` was started. `done` is the time at which it had exited.
+    /// The time at which `ctl restore` was started.
     pub asked: Time,
     pub done: Time,
 }
 
-/// A guarantee that was violated.
 #[derive(Debug, PartialEq, thiserror::Error)]
 pub enum Violation {
     #[error("commit {0} was acknowledged, but the database does not have it")]
@@ -164,26 +163,15 @@ impl ClientHistory {
             }
             ClientJournalLine::Paused {} => self.is_paused = true,
             ClientJournalLine::Read { asked, answered, seen } => {
-                self.reads.push(RecordedRead {
-                    connection: self.connections,
-                    asked,
-                    answered,
-                    seen,
-                });
+                let connection = self.connections;
+                self.reads.push(RecordedRead { connection, asked, answered, seen });
             }
             ClientJournalLine::Send { at, tag } => {
                 let after = self.reads.last().map(|read| read.seen.clone()).unwrap_or_default();
-                self.commits.push(RecordedCommit {
-                    tag,
-                    sent: at,
-                    after,
-                    outcome: RecordedCommitOutcome::Unknown,
-                });
+                self.commits.push(RecordedCommit { tag, sent: at, after, outcome: Unknown });
             }
-            ClientJournalLine::Acknowledged { at } => {
-                self.answer(RecordedCommitOutcome::Acknowledged(at))
-            }
-            ClientJournalLine::Conflict {} => self.answer(RecordedCommitOutcome::Conflict),
+            ClientJournalLine::Acknowledged { at } => self.answer(Acknowledged(at)),
+            ClientJournalLine::Conflict {} => self.answer(Conflict),
             ClientJournalLine::Disconnected { at, error } => self.errors.push((at, error)),
         }
     }
@@ -204,8 +192,8 @@ impl ClientHistory {
 impl RecordedCommit {
     fn acknowledged(&self) -> Option<Time> {
         match self.outcome {
-            RecordedCommitOutcome::Acknowledged(at) => Some(at),
-            RecordedCommitOutcome::Conflict | RecordedCommitOutcome::Unknown => None,
+            Acknowledged(at) => Some(at),
+            Conflict | Unknown => None,
         }
     }
 
@@ -223,7 +211,7 @@ fn last_of(books: &Books, book: usize, length: usize) -> Option<Tag> {
     Some(entries.last().copied().unwrap_or(0))
 }
 
-/// Counts the clients' events in a period, whether or not the records pass the `check`.
+/// Counts the clients' events in a period, whether or not the records are consistent.
 pub fn tally(records: &[ClientHistory], books: &Books, period: TimePeriod) -> ClientStatistics {
     let mut tally = ClientStatistics::default();
     for record in records {
@@ -231,17 +219,15 @@ pub fn tally(records: &[ClientHistory], books: &Books, period: TimePeriod) -> Cl
         for (index, commit) in record.commits.iter().enumerate() {
             let found = || u64::from(commit.is_at_its_place(books));
             match commit.outcome {
-                RecordedCommitOutcome::Acknowledged(at) if period.has(at) => {
+                Acknowledged(at) if period.has(at) => {
                     tally.acknowledged += 1;
                     tally.found += found();
                     let pause = (at - previous.unwrap_or(at)) as f64 / 1e9;
                     tally.longest_pause_seconds = tally.longest_pause_seconds.max(pause);
                 }
-                RecordedCommitOutcome::Conflict if period.has(commit.sent) => tally.conflicts += 1,
+                Conflict if period.has(commit.sent) => tally.conflicts += 1,
                 // A client's last commit may still get its answer, so it is not counted.
-                RecordedCommitOutcome::Unknown
-                    if period.has(commit.sent) && index + 1 < record.commits.len() =>
-                {
+                Unknown if period.has(commit.sent) && index + 1 < record.commits.len() => {
                     tally.unanswered += 1;
                     tally.unanswered_found += found();
                 }
@@ -258,7 +244,7 @@ pub fn tally(records: &[ClientHistory], books: &Books, period: TimePeriod) -> Cl
 }
 
 /// Checks that no commit sent between the restored state and the restore command is still stored. Returns the discarded
-/// period, for `check`.
+/// period, in which commits may be missing.
 ///
 /// A restore takes effect at one instant while its command runs. So the period ends as soon as a surviving commit is
 /// acknowledged.
@@ -280,15 +266,15 @@ pub fn given_up_by(
     Ok(TimePeriod { from: restore.state, until })
 }
 
-/// Checks every answer that the clients got before `asked`. The `books` were read after that time, and the `records`
+/// Checks every answer that the clients got before `until`. The `books` were read after that time, and the `records`
 /// after the books. Commits from the periods in `given_up`, which a rescue or a restore discarded, may be missing.
 pub fn check(
     records: &[ClientHistory],
     books: &Books,
-    asked: Time,
+    until: Time,
     given_up: &[TimePeriod],
 ) -> Result<(), Violation> {
-    let is_given_up = |from, until| given_up.iter().any(|period| period.overlaps(from, until));
+    let is_given_up = |from, to| given_up.iter().any(|period| period.overlaps(from, to));
     let commits = || records.iter().flat_map(|record| &record.commits);
     let mut times_stored: HashMap<Tag, usize> = HashMap::new();
     for tag in books.iter().flatten() {
@@ -298,15 +284,11 @@ pub fn check(
         let times = times_stored.get(&commit.tag).copied().unwrap_or(0);
         match commit.outcome {
             _ if times > commit.after.len() => return Err(Violation::Twice(commit.tag)),
-            RecordedCommitOutcome::Acknowledged(at)
-                if times == 0 && at < asked && !is_given_up(commit.sent, at) =>
-            {
+            Acknowledged(at) if times == 0 && at < until && !is_given_up(commit.sent, at) => {
                 return Err(Violation::Lost(commit.tag));
             }
             // A rescue keeps the end of a file, whether or not it was committed.
-            RecordedCommitOutcome::Conflict
-                if times > 0 && !is_given_up(commit.sent, commit.sent) =>
-            {
+            Conflict if times > 0 && !is_given_up(commit.sent, commit.sent) => {
                 return Err(Violation::RefusedButStored(commit.tag));
             }
             _ => {}
@@ -317,7 +299,7 @@ pub fn check(
     for record in records {
         let reads = record.reads.iter();
         let reads =
-            reads.filter(|read| read.answered < asked && !is_given_up(read.asked, read.answered));
+            reads.filter(|read| read.answered < until && !is_given_up(read.asked, read.answered));
         let mut connection = 0;
         let mut lengths = Vec::new();
         for read in reads {
@@ -340,7 +322,6 @@ struct ReadConstraints<'a> {
 /// The constraints on a read that sees one book at one length.
 #[derive(Clone)]
 struct BookStateConstraints {
-    /// When the last entry of this state was sent.
     sent: Time,
     /// The first time at which a later entry was acknowledged, and that entry.
     outdated: (Time, Tag),

@@ -65,11 +65,9 @@ impl Python {
                 let why = stderr.lines().last().unwrap_or("it has failed");
                 bail!("the clients need Durus, but {name} cannot import it ({why}). {REMEDY}")
             }
-            Err(error) => {
-                bail!(
-                    "the clients need Python 3 with Durus, but {name} cannot be run: {error}. {REMEDY}"
-                )
-            }
+            Err(error) => bail!(
+                "the clients need Python 3 with Durus, but {name} cannot be run: {error}. {REMEDY}"
+            ),
         }
     }
 }
@@ -80,9 +78,8 @@ pub struct Clients {
     directory: PathBuf,
     workers: Vec<PythonClientProcess>,
     records: Vec<ClientHistory>,
-    /// The newest content of the database.
     books: Books,
-    /// The time at which `books` was requested. Everything before that time has been checked.
+    /// The time at which the database was last read. Everything before that time has been checked.
     pub checked_until: Time,
     given_up: Vec<TimePeriod>,
     restores: Vec<RecordedRestore>,
@@ -92,7 +89,6 @@ pub struct Clients {
 struct PythonClientProcess {
     child: Child,
     record: BufReader<File>,
-    /// The beginning of a line that is still being written.
     line: String,
     log: PathBuf,
 }
@@ -109,16 +105,15 @@ impl Clients {
         let directory = home.join("clients");
         fs::create_dir(&directory)?;
         fs::write(directory.join("client.py"), SCRIPT)?;
-        let (workers, records, books, given_up, restores) = Default::default();
         Ok(Clients {
             python,
             directory,
-            workers,
-            records,
-            books,
+            workers: Vec::new(),
+            records: Vec::new(),
+            books: Books::new(),
             checked_until: 0,
-            given_up,
-            restores,
+            given_up: Vec::new(),
+            restores: Vec::new(),
         })
     }
 
@@ -129,14 +124,12 @@ impl Clients {
     }
 
     fn run(&self, shell: &DrillCommandRunner, verb: &str, arguments: &[String]) -> Result<String> {
-        let ended = shell
-            .run(self.command(verb).args(arguments), &format!("a client to {verb} the database"))?;
-        ensure!(
-            ended.succeeded,
-            "a client could not {verb} the database: {}",
-            exception_first(&ended.stderr)
-        );
-        Ok(ended.stdout)
+        let what = format!("a client to {verb} the database");
+        let output = shell.run(self.command(verb).args(arguments), &what)?;
+        if !output.succeeded {
+            bail!("a client could not {verb} the database: {}", exception_first(&output.stderr));
+        }
+        Ok(output.stdout)
     }
 
     /// Fills an empty database, and starts the clients.
@@ -171,7 +164,7 @@ impl Clients {
         self.work_for(shell, Duration::ZERO)
     }
 
-    /// Pauses the clients, and waits until none has a commit in progress. They continue after `spread`.
+    /// Pauses the clients, and waits until none has a commit in progress. They continue when they get addresses.
     pub fn pause(&mut self, shell: &DrillCommandRunner) -> Result<()> {
         self.send_to(&[]);
         let mut wait = shell.wait("the clients to pause", POLL);
@@ -186,7 +179,7 @@ impl Clients {
         let mut addresses = addresses.to_vec();
         for worker in &mut self.workers {
             let stdin = worker.child.stdin.as_mut().expect("it is a pipe");
-            // If the client has exited, `read_records` says why.
+            // If the client has exited, the next read of its journal says why.
             let _ = writeln!(stdin, "{}", addresses.join(" "));
             if !addresses.is_empty() {
                 addresses.rotate_left(1);
@@ -200,7 +193,7 @@ impl Clients {
         self.run(shell, "delete", &[address.to_owned()]).map(drop)
     }
 
-    /// The hash of the content of the list that `delete_list` empties. It must be the same at all these addresses.
+    /// The hash of the content of the list that the extra client empties. It must be the same at all these addresses.
     pub fn digest_of_list(
         &self,
         shell: &DrillCommandRunner,
@@ -208,11 +201,8 @@ impl Clients {
     ) -> Result<String> {
         let lines = self.run(shell, "digest", addresses)?;
         let first = lines.lines().next().unwrap_or_default();
-        ensure!(
-            lines.lines().eq(addresses.iter().map(|_| first)),
-            "clients of {} read different data",
-            addresses.join(", ")
-        );
+        let all_agree = lines.lines().eq(addresses.iter().map(|_| first));
+        ensure!(all_agree, "clients of {} read different data", addresses.join(", "));
         Ok(first.to_owned())
     }
 
@@ -234,11 +224,8 @@ impl Clients {
     fn read_records(&mut self) -> Result<()> {
         for (worker, record) in self.workers.iter_mut().zip(&mut self.records) {
             if let Some(status) = worker.child.try_wait()? {
-                let log = fs::read_to_string(&worker.log)?;
-                bail!(
-                    "a client has exited with an unexpected error ({status}): {}",
-                    exception_first(&log)
-                );
+                let traceback = exception_first(&fs::read_to_string(&worker.log)?);
+                bail!("a client has exited with an unexpected error ({status}): {traceback}");
             }
             while worker.record.read_line(&mut worker.line)? > 0 && worker.line.ends_with('\n') {
                 record.add(serde_json::from_str(&worker.line).context("a client's record")?);
@@ -250,24 +237,25 @@ impl Clients {
 
     /// Reads the database through each of these addresses, and checks everything that has happened so far against it.
     pub fn check(&mut self, shell: &DrillCommandRunner, addresses: &[String]) -> Result<()> {
-        let asked = now();
+        let request_time = now();
         let lines = self.run(shell, "read", addresses)?;
         self.read_records()?;
-        self.checked_until = asked;
+        self.checked_until = request_time;
         ensure!(lines.lines().count() == addresses.len(), "a client has not read every node");
         for (line, address) in lines.lines().zip(addresses) {
             self.books = serde_json::from_str(line).context("the content of the database")?;
-            self.check_books(asked).with_context(|| format!("the data at {address} is wrong"))?;
+            self.check_books(request_time)
+                .with_context(|| format!("the data at {address} is wrong"))?;
         }
         Ok(())
     }
 
-    fn check_books(&self, asked: Time) -> Result<(), check::Violation> {
+    fn check_books(&self, request_time: Time) -> Result<(), check::Violation> {
         let mut given_up = self.given_up.clone();
         for restore in &self.restores {
             given_up.push(check::given_up_by(*restore, &self.records, &self.books)?);
         }
-        check::check(&self.records, &self.books, asked, &given_up)
+        check::check(&self.records, &self.books, request_time, &given_up)
     }
 
     /// Records a restore. From now on, the commits that it has discarded must be missing.

@@ -9,8 +9,9 @@ use super::check::ClientStatistics;
 use super::site::SILENCE_MS;
 
 const WIDTH: usize = 100;
+const COLUMN_HEADINGS: [&str; 7] =
+    ["STEP", "TOOK", "LONGEST PAUSE", "ACKNOWLEDGED", "FOUND", "LOST", "CLIENT ERRORS"];
 
-/// The result of a whole drill.
 #[derive(Debug, Serialize)]
 pub struct Report {
     pub verdict: DrillVerdict,
@@ -32,7 +33,6 @@ pub struct Report {
     pub archive: Option<String>,
 }
 
-/// How a drill has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum DrillVerdict {
@@ -41,7 +41,6 @@ pub enum DrillVerdict {
     Interrupted,
 }
 
-/// The result of one step of a drill.
 #[derive(Debug, Serialize)]
 pub struct StepReport {
     pub name: &'static str,
@@ -109,7 +108,6 @@ pub fn summary(verdict: DrillVerdict, steps: &[StepReport], total: &ClientStatis
 }
 
 impl Report {
-    /// The report as text, without the commands.
     pub fn text(&self) -> String {
         let mut text: String = self.summary.lines().map(|line| paragraph(line, WIDTH)).collect();
         text += &format!("\n{}\n\n", self.table());
@@ -129,10 +127,8 @@ impl Report {
             }
         }
         if !self.not_run.is_empty() {
-            text += &format!(
-                "\n{}",
-                paragraph(&format!("Not run: {}.", self.not_run.join(", ")), WIDTH)
-            );
+            let not_run = format!("Not run: {}.", self.not_run.join(", "));
+            text += &format!("\n{}", paragraph(&not_run, WIDTH));
         }
         text += &format!("\n{}", paragraph(&self.conditions(), WIDTH));
         if let Some(directory) = &self.directory {
@@ -147,9 +143,8 @@ impl Report {
     pub fn commands(&self) -> String {
         let mut text =
             "The commands (db1, db2, ... are directories that stand for hosts)\n".to_owned();
-        for (index, step) in
-            self.steps.iter().enumerate().filter(|numbered| !numbered.1.commands.is_empty())
-        {
+        let numbered = self.steps.iter().enumerate();
+        for (index, step) in numbered.filter(|(_, step)| !step.commands.is_empty()) {
             text += &format!("\n{:2}. {}\n", index + 1, step.name);
             text.extend(step.commands.iter().map(|line| format!("    {line}\n")));
         }
@@ -158,15 +153,7 @@ impl Report {
 
     fn table(&self) -> String {
         let mut table = plain_table();
-        table.set_header([
-            "STEP",
-            "TOOK",
-            "LONGEST PAUSE",
-            "ACKNOWLEDGED",
-            "FOUND",
-            "LOST",
-            "CLIENT ERRORS",
-        ]);
+        table.set_header(COLUMN_HEADINGS);
         for (index, step) in self.steps.iter().enumerate() {
             let tally = &step.tally;
             let mut row =
@@ -183,10 +170,9 @@ impl Report {
             }
             table.add_row(row);
         }
-        table
-            .column_iter_mut()
-            .skip(1)
-            .for_each(|column| column.set_cell_alignment(CellAlignment::Right));
+        for column in table.column_iter_mut().skip(1) {
+            column.set_cell_alignment(CellAlignment::Right);
+        }
         table.trim_fmt()
     }
 

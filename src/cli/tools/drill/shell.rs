@@ -15,10 +15,12 @@ use crate::tools::playground::StopSignalCount;
 
 /// Time limit for one command or one wait. It only ends a drill that hangs, and says nothing about speed.
 const PATIENCE: Duration = Duration::from_secs(180);
-/// How many log lines are shown for a server that has exited.
 const LOG_LINES: usize = 8;
+
 /// The error of every wait after a signal.
-pub const INTERRUPTED: &str = "a signal has ended the drill";
+#[derive(Debug, thiserror::Error)]
+#[error("a signal has ended the drill")]
+pub struct Interrupted;
 
 /// Runs command lines, and records them for the report.
 pub struct DrillCommandRunner {
@@ -28,7 +30,6 @@ pub struct DrillCommandRunner {
     typed: Vec<String>,
 }
 
-/// The result of a command.
 pub struct CommandOutput {
     pub succeeded: bool,
     pub stdout: String,
@@ -55,7 +56,6 @@ pub struct BackgroundProcess {
 }
 
 impl BackgroundProcess {
-    /// Fails if the server has exited.
     pub fn check(&mut self) -> Result<()> {
         let Some(status) = self.group.0.try_wait()? else { return Ok(()) };
         let log = text(File::open(&self.log)?)?;
@@ -71,12 +71,8 @@ impl DrillCommandRunner {
         let inherited = std::env::var_os("PATH").unwrap_or_else(|| "/usr/bin:/bin".into());
         let path = [home.join("bin")].into_iter().chain(std::env::split_paths(&inherited));
         let path = std::env::join_paths(path).context("the directory cannot be part of PATH")?;
-        Ok(DrillCommandRunner {
-            home: home.to_owned(),
-            stop,
-            exported: vec![("PATH", path)],
-            typed: Vec::new(),
-        })
+        let exported = vec![("PATH", path)];
+        Ok(DrillCommandRunner { home: home.to_owned(), stop, exported, typed: Vec::new() })
     }
 
     pub fn export(&mut self, name: &'static str, value: &str) {
@@ -147,12 +143,8 @@ impl DrillCommandRunner {
     }
 
     pub fn wait(&self, what: &str, interval: Duration) -> PollTimer {
-        PollTimer {
-            what: what.to_owned(),
-            interval,
-            since: Instant::now(),
-            stop: self.stop.clone(),
-        }
+        let stop = self.stop.clone();
+        PollTimer { what: what.to_owned(), interval, since: Instant::now(), stop }
     }
 }
 
@@ -165,12 +157,12 @@ pub struct PollTimer {
 }
 
 impl PollTimer {
-    /// Sleeps for one interval. Fails after a signal or a timeout, whose message includes the state `present`.
-    pub fn pause(&mut self, present: &str) -> Result<()> {
-        ensure!(!self.stop.asked(), INTERRUPTED);
+    /// Sleeps for one interval. Fails after a signal or a timeout, whose message includes the state `progress`.
+    pub fn pause(&mut self, progress: &str) -> Result<()> {
+        ensure!(!self.stop.asked(), Interrupted);
         if self.since.elapsed() > PATIENCE {
             let text =
-                format!("waited {} s in vain for {}. {present}", PATIENCE.as_secs(), self.what);
+                format!("waited {} s in vain for {}. {progress}", PATIENCE.as_secs(), self.what);
             bail!("{}", text.trim());
         }
         std::thread::sleep(self.interval);

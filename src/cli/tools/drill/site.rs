@@ -23,7 +23,6 @@ const PORTS_PER_HOST: u16 = 3;
 /// The nodes' `timing.silence_ms`. A busy machine stalls its processes, and an unplanned election would cancel a
 /// restore or get a command refused. Only the step `rescue` waits for this limit, since a killed node closes its ports.
 pub const SILENCE_MS: u64 = 5000;
-/// Interval between two `ctl status`.
 const POLL: Duration = Duration::from_millis(100);
 /// At the end of the drill, nodes that have not stopped after this time are killed.
 const STOP_MAX: Duration = Duration::from_secs(10);
@@ -46,7 +45,7 @@ pub struct SimulatedHostDirectory {
     pub dir: String,
     pub plan: NodePlan,
     process: Option<Node>,
-    /// Used instead of `process` if `packmaster serve` has started the node.
+    /// The process, if `packmaster serve` has started the node.
     served: Option<BackgroundProcess>,
 }
 
@@ -79,17 +78,14 @@ pub fn check_ports(base: u16) -> Result<()> {
 
 impl DrillDeployment {
     pub fn new(home: &Path, port_base: u16, stop: &StopSignalCount) -> Result<DrillDeployment> {
-        let shell = DrillCommandRunner::new(home, stop.clone())?;
-        let home = home.to_owned();
-        let stop = stop.clone();
         Ok(DrillDeployment {
-            shell,
+            shell: DrillCommandRunner::new(home, stop.clone())?,
             hosts: Vec::new(),
             proxy: None,
-            home,
+            home: home.to_owned(),
             port_base,
             hosts_made: 0,
-            stop,
+            stop: stop.clone(),
         })
     }
 
@@ -124,17 +120,14 @@ impl DrillDeployment {
 
     pub fn configure(&mut self, host: usize, start: BootstrapMode<'_>) -> Result<()> {
         let SimulatedHostDirectory { dir, plan, .. } = &self.hosts[host];
-        let tls = |file: &str| Some(self.home.join(dir).join("tls").join(file));
+        let pem = |file: &str| Some(self.home.join(dir).join("tls").join(file));
+        let tls =
+            RawTls { mode: None, ca: pem("ca.pem"), cert: pem("cert.pem"), key: pem("key.pem") };
         let mut config = RawConfig {
             cluster: CLUSTER.to_owned(),
             node: plan.name.clone(),
             data: plan.data.clone(),
-            tls: RawTls {
-                mode: None,
-                ca: tls("ca.pem"),
-                cert: tls("cert.pem"),
-                key: tls("key.pem"),
-            },
+            tls,
             member: self.hosts.iter().map(|host| host.plan.member()).collect(),
             timing: RawTiming { silence_ms: Some(SILENCE_MS), ..RawTiming::default() },
             ..RawConfig::default()
@@ -162,7 +155,6 @@ impl DrillDeployment {
         Ok(())
     }
 
-    /// Tells `ctl` where the nodes are.
     pub fn export_nodes(&mut self) {
         let peers: Vec<&str> = self.hosts.iter().map(|host| host.plan.peer.as_str()).collect();
         self.shell.export("PACKMASTER_NODES", &peers.join(","));
@@ -241,12 +233,8 @@ impl DrillDeployment {
         let processes = hosts.iter().filter_map(|host| self.hosts[*host].process.as_ref());
         let (pids, names): (Vec<_>, Vec<_>) =
             processes.map(|node| (node.pid().to_string(), node.plan.name.clone())).unzip();
-        self.shell.type_line(&format!(
-            "kill -{signal} {}  # {}",
-            pids.join(" "),
-            names.join(", ")
-        ))?;
-        Ok(())
+        let line = format!("kill -{signal} {}  # {}", pids.join(" "), names.join(", "));
+        self.shell.type_line(&line).map(drop)
     }
 
     /// Sends a signal that terminates these nodes, and waits until they have exited.
@@ -278,16 +266,16 @@ impl DrillDeployment {
         let mut wait = self.shell.wait(what, POLL);
         loop {
             self.check_processes()?;
-            let ended = self.shell.try_line(&line)?;
-            let present = match parse_status(ended.stdout.as_bytes()) {
+            let output = self.shell.try_line(&line)?;
+            let progress = match parse_status(output.stdout.as_bytes()) {
                 Ok(status) => match find(&status) {
                     Some(found) => return Ok(found),
                     None => status.summary,
                 },
-                Err(error) if ended.succeeded => bail!("`{line}` has printed no status: {error}"),
-                Err(_) => ended.stderr,
+                Err(error) if output.succeeded => bail!("`{line}` has printed no status: {error}"),
+                Err(_) => output.stderr,
             };
-            wait.pause(&format!("{} says: {present}", self.name(host)))?;
+            wait.pause(&format!("{} says: {progress}", self.name(host)))?;
         }
     }
 
@@ -307,9 +295,11 @@ impl DrillDeployment {
     pub fn wait_until_healthy(&mut self) -> Result<Status> {
         let count = self.hosts.len();
         let healthy = |status: &Status| {
-            let counts = status.nodes.iter().all(|node| node.in_step && node.raft_voter);
+            let are_voters_in_sync =
+                status.nodes.iter().all(|node| node.in_step && node.raft_voter);
             let is_healthy = status.verdict == Verdict::Healthy && status.master.is_some();
-            (is_healthy && counts && status.nodes.len() == count).then(|| status.clone())
+            (is_healthy && are_voters_in_sync && status.nodes.len() == count)
+                .then(|| status.clone())
         };
         for host in 1..count {
             self.wait_for("a healthy cluster", (host, ""), healthy)?;

@@ -13,6 +13,7 @@ use packmaster_core::admin::render::bytes;
 use packmaster_core::admin::shell::quoted;
 use packmaster_core::admin::wrap::split_advice;
 
+use self::AllowedClientImpact::{Commits, Connections, OnlyCommits, Pause};
 use super::archive::{self, ArchiveLocations};
 use super::clients::{CLIENTS, Clients};
 use super::site::{BootstrapMode, CLUSTER, DrillDeployment};
@@ -29,37 +30,29 @@ pub struct Step {
 pub enum AllowedClientImpact {
     Pause,
     Connections,
-    /// The newest commits. The step says which ones, with `Clients::give_up_since`.
+    /// The newest commits. The step tells the `Clients` from which time on they may be lost.
     Commits,
-    /// The newest commits, but no connection. The step says which ones, with `Clients::note_restore`.
+    /// The newest commits, but no connection. The step tells the `Clients` which state it has restored.
     OnlyCommits,
 }
 
 pub const STEPS: [Step; 16] = [
-    Step { name: "deploy", run: deploy, cost: AllowedClientImpact::Pause },
-    Step { name: "load", run: load, cost: AllowedClientImpact::Pause },
-    Step { name: "rolling restart", run: rolling_restart, cost: AllowedClientImpact::Connections },
-    Step { name: "replace a node", run: replace_node, cost: AllowedClientImpact::Connections },
-    Step {
-        name: "rotate certificates",
-        run: rotate_certificates,
-        cost: AllowedClientImpact::Pause,
-    },
-    Step { name: "pack", run: pack, cost: AllowedClientImpact::Pause },
-    Step { name: "promote", run: promote, cost: AllowedClientImpact::Pause },
-    Step { name: "lose a disk", run: lose_disk, cost: AllowedClientImpact::Connections },
-    Step { name: "grow to five", run: grow, cost: AllowedClientImpact::Pause },
-    Step { name: "shrink to three", run: shrink, cost: AllowedClientImpact::Connections },
-    Step { name: "upgrade", run: upgrade, cost: AllowedClientImpact::Connections },
-    Step { name: "rescue", run: rescue, cost: AllowedClientImpact::Commits },
-    Step { name: "restore a backup", run: restore, cost: AllowedClientImpact::Commits },
-    Step { name: "undo", run: ways_back::undo, cost: AllowedClientImpact::Pause },
-    Step { name: "go back", run: ways_back::go_back, cost: AllowedClientImpact::OnlyCommits },
-    Step {
-        name: "lose all hosts",
-        run: ways_back::lose_all_hosts,
-        cost: AllowedClientImpact::Commits,
-    },
+    Step { name: "deploy", run: deploy, cost: Pause },
+    Step { name: "load", run: load, cost: Pause },
+    Step { name: "rolling restart", run: rolling_restart, cost: Connections },
+    Step { name: "replace a node", run: replace_node, cost: Connections },
+    Step { name: "rotate certificates", run: rotate_certificates, cost: Pause },
+    Step { name: "pack", run: pack, cost: Pause },
+    Step { name: "promote", run: promote, cost: Pause },
+    Step { name: "lose a disk", run: lose_disk, cost: Connections },
+    Step { name: "grow to five", run: grow, cost: Pause },
+    Step { name: "shrink to three", run: shrink, cost: Connections },
+    Step { name: "upgrade", run: upgrade, cost: Connections },
+    Step { name: "rescue", run: rescue, cost: Commits },
+    Step { name: "restore a backup", run: restore, cost: Commits },
+    Step { name: "undo", run: ways_back::undo, cost: Pause },
+    Step { name: "go back", run: ways_back::go_back, cost: OnlyCommits },
+    Step { name: "lose all hosts", run: ways_back::lose_all_hosts, cost: Commits },
 ];
 
 /// What differs between the short drill and the long one.
@@ -122,13 +115,14 @@ impl Drill {
         self.site.start(host)
     }
 
-    /// Waits until the node on `asked` suggests this `ctl member` verb for the node on `host`, and runs that command.
-    fn let_in(&mut self, verb: &str, host: usize, asked: usize) -> Result<()> {
+    /// Waits until the node on `adviser` suggests this `ctl member` verb for the node on `host`, and runs that command.
+    fn let_in(&mut self, verb: &str, host: usize, adviser: usize) -> Result<()> {
         let command = format!("member {verb} {}", self.site.name(host));
         let suggests = |status: &Status| {
             status.next.iter().any(|line| split_advice(line).0.contains(&command)).then_some(())
         };
-        self.site.wait_for(&format!("the status to suggest `{command}`"), (asked, ""), suggests)?;
+        let what = format!("the status to suggest `{command}`");
+        self.site.wait_for(&what, (adviser, ""), suggests)?;
         self.type_line(format!("packmaster ctl {command} --wait")).map(drop)
     }
 
@@ -253,11 +247,11 @@ fn rotate_certificates(drill: &mut Drill) -> Result<String> {
         let shell = &drill.site.shell;
         let mut wait = shell.wait("the old certificate to be refused", Duration::from_millis(100));
         loop {
-            let ended = shell.try_line(&line)?;
-            if !ended.succeeded && ended.stderr.contains("certificate") {
+            let output = shell.try_line(&line)?;
+            if !output.succeeded && output.stderr.contains("certificate") {
                 break;
             }
-            wait.pause(&ended.stderr)?;
+            wait.pause(&output.stderr)?;
         }
     }
     Ok("The certificates of all nodes were renewed. Then the certificate authority (CA) was replaced, as after the \
@@ -321,8 +315,8 @@ fn grow(drill: &mut Drill) -> Result<String> {
 fn shrink(drill: &mut Drill) -> Result<String> {
     drill.type_line("packmaster ctl promote n5")?;
     for host in [4, 3] {
-        drill
-            .type_line(format!("packmaster ctl member remove {} --wait", drill.site.name(host)))?;
+        let name = drill.site.name(host);
+        drill.type_line(format!("packmaster ctl member remove {name} --wait"))?;
         drill.site.wait_for_end(host)?;
         drill.site.hosts.pop();
         drill.site.wait_until_healthy()?;
@@ -375,11 +369,11 @@ fn rescue(drill: &mut Drill) -> Result<String> {
         drill.type_line(format!("rm -r {}/data", drill.site.dir(*host)))?;
     }
 
-    let shown =
+    let output =
         drill.type_line(format!("packmaster ctl rescue show {}/data", drill.site.dir(last)))?;
-    let advice = shown.lines().find_map(|line| line.strip_prefix("next: "));
-    let advice = advice.with_context(|| format!("`rescue show` suggests no command: {shown}"))?;
-    ensure!(advice.ends_with(" unknown"), "`rescue show` does not warn of the loss: {shown}");
+    let advice = output.lines().find_map(|line| line.strip_prefix("next: "));
+    let advice = advice.with_context(|| format!("`rescue show` suggests no command: {output}"))?;
+    ensure!(advice.ends_with(" unknown"), "`rescue show` does not warn of the loss: {output}");
     drill.type_line(advice)?;
     drill.site.start(last)?;
     for host in others {
@@ -419,7 +413,6 @@ fn restore(drill: &mut Drill) -> Result<String> {
     ))
 }
 
-/// The distinct versions of the nodes, as text.
 fn versions(status: &Status) -> String {
     let mut versions: Vec<&str> = status.nodes.iter().map(|node| node.version.as_str()).collect();
     versions.sort_unstable();

@@ -25,7 +25,6 @@ use crate::client::Client;
 
 /// How long a node stays stopped, or a link cut, in milliseconds.
 const FAULT_MS: std::ops::Range<u64> = 1000..3000;
-/// Time between two rounds.
 const REST: Duration = Duration::from_secs(1);
 /// A cluster that is not healthy this long after a fault has failed.
 const RECOVERY_MAX: Duration = Duration::from_secs(120);
@@ -39,7 +38,6 @@ pub enum ChaosThreadMessage {
     Ended(Result<()>),
 }
 
-/// The kind of fault that a round injects.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
 enum Fault {
@@ -82,7 +80,6 @@ fn draws(seed: u64, nodes: usize) -> impl Iterator<Item = RandomFaultChoice> {
     })
 }
 
-/// The settings of a chaos run.
 pub struct Options {
     pub seed: u64,
     /// The number of rounds. `None` runs until a signal arrives.
@@ -150,7 +147,8 @@ impl ChaosRunner {
             let what = self.inflict(&draw, &before)?;
             let Status { master, epoch, .. } = self.until_healthy()?;
             let master = master.unwrap_or_default();
-            (done, tally) = (done + 1, self.count()?);
+            done += 1;
+            tally = self.count()?;
             let CommitAuditCounts { acknowledged, found, stored_twice } = tally;
             let pause = self.writers.take_longest_pause().as_secs_f64();
             self.print(
@@ -178,11 +176,8 @@ impl ChaosRunner {
         let victim = (master.unwrap_or(0) + draw.victim) % self.nodes.len();
         let partner = (victim + draw.partner) % self.nodes.len();
         let name = |node: usize| {
-            format!(
-                "{}{}",
-                self.nodes[node].name,
-                if Some(node) == master { " (master)" } else { "" }
-            )
+            let role = if Some(node) == master { " (master)" } else { "" };
+            format!("{}{role}", self.nodes[node].name)
         };
         let line = |other: &NodePlan| [self.nodes[victim].id, other.id];
         let cut = |lines, replaced| {
@@ -271,12 +266,8 @@ impl ChaosRunner {
             let mut last = Err(anyhow!("there is no node"));
             for node in &self.nodes {
                 let status = Client::new(vec![node.peer.clone()], ASK_MAX).status()?;
-                ensure!(
-                    status.verdict == Verdict::Healthy,
-                    "{} says: {}",
-                    node.name,
-                    status.summary
-                );
+                let is_healthy = status.verdict == Verdict::Healthy;
+                ensure!(is_healthy, "{} says: {}", node.name, status.summary);
                 last = Ok(status);
             }
             last
@@ -289,17 +280,14 @@ impl ChaosRunner {
             match attempt() {
                 Ok(done) => return Ok(done),
                 Err(error) if began.elapsed() > RECOVERY_MAX + self.options.restart_after => {
-                    bail!(
-                        "the cluster has not {what} within {} s: {error}",
-                        began.elapsed().as_secs()
-                    );
+                    let seconds = began.elapsed().as_secs();
+                    bail!("the cluster has not {what} within {seconds} s: {error}");
                 }
                 Err(_) => std::thread::sleep(TICK),
             }
         }
     }
 
-    /// Returns early after a signal.
     fn sleep(&self, time: Duration) {
         let began = Instant::now();
         while began.elapsed() < time && !self.stop.asked() {
@@ -320,9 +308,8 @@ impl ChaosRunner {
     }
 }
 
-fn check_tally(
-    CommitAuditCounts { acknowledged, found, stored_twice }: CommitAuditCounts,
-) -> Result<()> {
+fn check_tally(tally: CommitAuditCounts) -> Result<()> {
+    let CommitAuditCounts { acknowledged, found, stored_twice } = tally;
     let missing = acknowledged - found;
     ensure!(missing == 0, "{missing} of {acknowledged} acknowledged commits are missing");
     ensure!(stored_twice == 0, "{stored_twice} commits are stored twice");

@@ -20,10 +20,9 @@ impl PlaygroundDirectory {
             let made = tempfile::Builder::new()
                 .prefix(&format!("packmaster-{command}-"))
                 .permissions(Permissions::from_mode(0o700))
-                .tempdir();
-            return Ok(PlaygroundDirectory::Temporary(
-                made.context("cannot create a temporary directory")?,
-            ));
+                .tempdir()
+                .context("cannot create a temporary directory")?;
+            return Ok(PlaygroundDirectory::Temporary(made));
         };
         let name = path.display();
         create_dirs(path)?;
@@ -33,7 +32,7 @@ impl PlaygroundDirectory {
         Ok(PlaygroundDirectory::Kept { path, _lock: lock })
     }
 
-    /// Like `of`, but `data` must be empty. For commands that overwrite data.
+    /// Refuses a `data` directory that is not empty. For commands that overwrite data.
     pub fn empty(command: &str, data: Option<&Path>) -> anyhow::Result<PlaygroundDirectory> {
         if let Some(path) = data {
             let is_of_volume = |name: &str| name == "lost+found" || name.starts_with('.');

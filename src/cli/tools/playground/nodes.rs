@@ -26,7 +26,6 @@ const HOST: &str = "127.0.0.1";
 /// The name in the administrator's certificate, which the history shows.
 const ADMINISTRATOR: &str = "playground";
 const CERTIFIED: Duration = DAY.saturating_mul(365);
-/// How much of a log is shown: at most this many lines and bytes.
 const LAST_WORDS_LINES: usize = 8;
 const LAST_WORDS_BYTES: u64 = 8192;
 
@@ -58,7 +57,6 @@ pub struct NodePlan {
     pub is_restarted: bool,
 }
 
-/// The greatest number of nodes.
 pub const NODES_MAX: u16 = 7;
 
 impl PlaygroundPlan {
@@ -79,20 +77,7 @@ impl PlaygroundPlan {
                 home.display()
             );
         }
-        let import = match import {
-            Some(file) => {
-                let name = file.display();
-                if let Some(old) = nodes.iter().find(|node| node.data.exists()) {
-                    bail!(
-                        "{} already has data: import into a new --data directory",
-                        old.data.display()
-                    );
-                }
-                File::open(file).with_context(|| format!("cannot read {name}"))?;
-                Some(file.canonicalize().with_context(|| format!("cannot read {name}"))?)
-            }
-            None => None,
-        };
+        let import = import.map(|file| checked_import_path(file, &nodes)).transpose()?;
         Ok(PlaygroundPlan { nodes, import, authority: None, is_relayed: false })
     }
 
@@ -160,6 +145,14 @@ impl PlaygroundPlan {
     }
 }
 
+fn checked_import_path(file: &Path, nodes: &[NodePlan]) -> anyhow::Result<PathBuf> {
+    if let Some(old) = nodes.iter().find(|node| node.data.exists()) {
+        bail!("{} already has data: import into a new --data directory", old.data.display());
+    }
+    let readable = File::open(file).and_then(|_| file.canonicalize());
+    readable.with_context(|| format!("cannot read {}", file.display()))
+}
+
 impl NodePlan {
     fn new(index: u16, port_base: u16, home: &Path) -> NodePlan {
         let name = format!("n{}", index + 1);
@@ -178,7 +171,6 @@ impl NodePlan {
         }
     }
 
-    /// This node's entry in a list of members.
     pub fn member(&self) -> RawMember {
         RawMember {
             id: self.id,
@@ -195,7 +187,6 @@ impl NodePlan {
 pub struct Node {
     pub plan: NodePlan,
     child: Child,
-    /// When the playground noticed that the process had died.
     died: Option<Instant>,
     /// The process has exited because the node was removed from the cluster.
     pub removed: bool,
@@ -205,13 +196,8 @@ pub struct Node {
 
 impl Node {
     pub fn start(plan: &NodePlan) -> anyhow::Result<Node> {
-        Ok(Node {
-            plan: plan.clone(),
-            child: spawn(plan)?,
-            died: None,
-            removed: false,
-            was_killed: false,
-        })
+        let child = spawn(plan)?;
+        Ok(Node { plan: plan.clone(), child, died: None, removed: false, was_killed: false })
     }
 
     pub fn start_again(&mut self) -> anyhow::Result<()> {
@@ -239,9 +225,12 @@ impl Node {
         let status =
             self.child.try_wait().with_context(|| format!("waiting for {}", self.plan.name))?;
         self.died = status.map(|_| Instant::now());
-        self.removed =
-            status.is_some_and(|status| status.success()) && self.last_words().contains(REMOVED);
+        self.removed = status.is_some_and(|status| status.success()) && self.has_logged_removal();
         Ok(status.map(how))
+    }
+
+    fn has_logged_removal(&self) -> bool {
+        self.last_words().contains(REMOVED)
     }
 
     /// How long the process has been dead. `None` while it runs.
@@ -249,7 +238,6 @@ impl Node {
         self.died.map(|died| died.elapsed())
     }
 
-    /// The last lines of the node's log.
     pub fn last_words(&self) -> String {
         tail(&self.plan.log).unwrap_or_else(|error| format!("(cannot read its log: {error})"))
     }
@@ -271,11 +259,8 @@ impl Node {
 fn spawn(plan: &NodePlan) -> anyhow::Result<Child> {
     // Somebody may have removed the directory, to see what happens.
     create_dirs(&plan.data)?;
-    let program = plan
-        .program
-        .clone()
-        .map_or_else(std::env::current_exe, Ok)
-        .context("cannot find the path of this program")?;
+    let program = plan.program.clone().map_or_else(std::env::current_exe, Ok);
+    let program = program.context("cannot find the path of this program")?;
     let open = || OpenOptions::new().append(true).create(true).open(&plan.log);
     let log = open().with_context(|| format!("cannot open {}", plan.log.display()))?;
     let mut command = Command::new(program);
@@ -323,11 +308,8 @@ pub fn stop_all(nodes: &mut [Node], within: Duration, hurry: impl Fn() -> bool) 
     }
     for node in nodes {
         if node.is_alive() {
-            errln!(
-                "{} did not stop and was killed (see {})",
-                node.plan.name,
-                node.plan.log.display()
-            );
+            let NodePlan { name, log, .. } = &node.plan;
+            errln!("{name} did not stop and was killed (see {})", log.display());
             node.signal(Signal::KILL);
         }
         let _ = node.child.wait();

@@ -8,8 +8,8 @@ use super::nodes::{CLUSTER, Node, NodePlan};
 
 /// The line that scripts wait for.
 pub fn json(nodes: &[Node]) -> String {
-    let told: Vec<_> = nodes.iter().map(|node| line(&node.plan, node.pid())).collect();
-    json!({"cluster": CLUSTER, "nodes": told}).to_string()
+    let nodes: Vec<_> = nodes.iter().map(|node| line(&node.plan, node.pid())).collect();
+    json!({"cluster": CLUSTER, "nodes": nodes}).to_string()
 }
 
 fn line(plan: &NodePlan, pid: u32) -> serde_json::Value {
@@ -22,8 +22,8 @@ fn line(plan: &NodePlan, pid: u32) -> serde_json::Value {
 /// The nodes, how to connect, and what to try next.
 pub fn welcome(nodes: &[Node], status: &Status, kept: bool, tls: bool) -> String {
     let present = nodes.iter().filter(|node| !node.removed);
-    let told: Vec<(&NodePlan, u32)> = present.map(|node| (&node.plan, node.pid())).collect();
-    let mut text = text(&told, status, kept);
+    let processes: Vec<(&NodePlan, u32)> = present.map(|node| (&node.plan, node.pid())).collect();
+    let mut text = text(&processes, status, kept);
     if tls {
         text.push_str(
             "\nThe peer ports use TLS. ctl finds its certificate by itself, as long as the same user runs it on this \
@@ -35,12 +35,13 @@ pub fn welcome(nodes: &[Node], status: &Status, kept: bool, tls: bool) -> String
 
 /// The welcome text for `--chaos`. It gives little advice, since process ids and the master change too soon.
 pub fn chaos_welcome(nodes: &[Node], status: &Status) -> String {
-    let told: Vec<(&NodePlan, u32)> = nodes.iter().map(|node| (&node.plan, node.pid())).collect();
-    let node = node_option(&told);
+    let processes: Vec<(&NodePlan, u32)> =
+        nodes.iter().map(|node| (&node.plan, node.pid())).collect();
+    let node = node_option(&processes);
     format!(
         "{}\nWatch it with: packmaster ctl {node}status --watch\nCtrl-C counts the commits a last time, and stops all \
          nodes.\n",
-        list(&told, status)
+        list(&processes, status)
     )
 }
 
@@ -48,13 +49,9 @@ fn list(nodes: &[(&NodePlan, u32)], status: &Status) -> String {
     let master = status.master.as_deref().unwrap_or("nobody");
     let mut out = format!("A cluster of {} is up; {master} is master.\n\n", nodes.len());
     for (plan, pid) in nodes {
-        let name = &plan.name;
-        let durus = &plan.durus;
-        let http = &plan.http;
-        out.push_str(&format!(
-            "  {name}  durus {durus}  http://{http}/  pid {pid}  {}\n",
-            plan.data.display()
-        ));
+        let NodePlan { name, durus, http, .. } = plan;
+        let data = plan.data.display();
+        out += &format!("  {name}  durus {durus}  http://{http}/  pid {pid}  {data}\n");
     }
     if cfg!(debug_assertions) {
         out.push_str("\nThis is a debug build, which is not for measurements. For those, build with --release.\n");
@@ -128,10 +125,8 @@ pub fn gist(status: &Status) -> String {
         status.nodes.iter().map(|node| (&node.name, node.answering, node.in_step)).collect();
     let generation = status.generation.as_ref().map(|generation| generation.number);
     let pack = status.pack.as_ref().map(|pack| &pack.phase);
-    let master = &status.master;
-    let epoch = status.epoch;
-    let paused = status.paused;
-    format!("{:?} {master:?} {epoch} {generation:?} {nodes:?} {paused} {pack:?}", status.verdict)
+    let Status { verdict, master, epoch, paused, .. } = status;
+    format!("{verdict:?} {master:?} {epoch} {generation:?} {nodes:?} {paused} {pack:?}")
 }
 
 #[cfg(test)]
@@ -144,7 +139,7 @@ mod tests {
     use super::super::nodes::PlaygroundPlan;
     use super::*;
 
-    fn told(port_base: u16, master: &str) -> String {
+    fn welcome_text(port_base: u16, master: &str) -> String {
         let plan = PlaygroundPlan::new(3, port_base, Path::new("/play"), None).unwrap();
         let nodes: Vec<(&NodePlan, u32)> = plan.nodes.iter().zip(501..).collect();
         let mut status = status(&ClusterView::default());
@@ -154,7 +149,7 @@ mod tests {
 
     #[test]
     fn the_welcome_shows_how_to_connect_and_what_to_try() {
-        let text = told(2972, "n2");
+        let text = welcome_text(2972, "n2");
         for part in [
             "n2 is master",
             "n3  durus 127.0.0.1:2974  http://127.0.0.1:4974/  pid 503",
@@ -171,7 +166,7 @@ mod tests {
 
     #[test]
     fn the_commands_name_other_ports() {
-        let text = told(12972, "n1");
+        let text = welcome_text(12972, "n1");
         let wanted = "ctl --node 127.0.0.1:13972,127.0.0.1:13973,127.0.0.1:13974 promote n3";
         assert!(text.contains(wanted), "{text}");
     }
@@ -179,9 +174,9 @@ mod tests {
     #[test]
     fn the_json_line_has_the_promised_fields() {
         let plan = PlaygroundPlan::new(1, 2972, Path::new("/play"), None).unwrap();
-        let told = line(&plan.nodes[0], 7);
+        let json = line(&plan.nodes[0], 7);
         assert_eq!(
-            told,
+            json,
             json!({"name": "n1", "durus": "127.0.0.1:2972", "peer": "127.0.0.1:3972", "http": "127.0.0.1:4972",
                    "pid": 7, "data": "/play/n1"})
         );
@@ -189,11 +184,11 @@ mod tests {
 
     #[test]
     fn new_transactions_alone_cause_no_line() {
-        let mut told = status(&ClusterView::default());
-        let before = gist(&told);
-        told.decisions += 1;
-        assert_eq!(gist(&told), before);
-        told.epoch += 1;
-        assert_ne!(gist(&told), before);
+        let mut current = status(&ClusterView::default());
+        let before = gist(&current);
+        current.decisions += 1;
+        assert_eq!(gist(&current), before);
+        current.epoch += 1;
+        assert_ne!(gist(&current), before);
     }
 }

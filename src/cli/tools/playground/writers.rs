@@ -24,7 +24,6 @@ const NUMBERS_PER_PAGE: usize = 200;
 /// The clients that commit during a chaos run. They stop when this is dropped.
 pub struct Writers(Arc<SharedWriterState>);
 
-/// The state that the writers' threads share.
 struct SharedWriterState {
     addresses: Vec<String>,
     /// The oid of each writer's newest page.
@@ -55,20 +54,15 @@ impl Writers {
     pub fn start(addresses: Vec<String>) -> io::Result<Writers> {
         let heads = create_lists(&mut DurusClient::connect(&addresses[0])?, addresses.len())?;
         let numbers = vec![Vec::new(); heads.len()];
-        let told =
+        let acks =
             Acknowledgements { numbers, last: Instant::now(), longest_pause: Duration::ZERO };
-        let shared = SharedWriterState {
-            addresses,
-            heads,
-            ended: AtomicBool::new(false),
-            told: Mutex::new(told),
-        };
+        let ended = AtomicBool::new(false);
+        let shared = SharedWriterState { addresses, heads, ended, told: Mutex::new(acks) };
         let writers = Writers(Arc::new(shared));
         for writer in 0..writers.0.heads.len() {
             let shared = writers.0.clone();
-            std::thread::Builder::new()
-                .name("writer".into())
-                .spawn(move || shared.write(writer))?;
+            let thread = std::thread::Builder::new().name("writer".into());
+            thread.spawn(move || shared.write(writer))?;
         }
         Ok(writers)
     }
@@ -83,8 +77,9 @@ impl Writers {
             let mut next = Some(*head);
             while let Some(oid) = next {
                 let NumberListPage { numbers, older } = load(&mut client, oid)?;
-                tally.stored_twice +=
-                    numbers.iter().filter(|number| !stored.insert(**number)).count();
+                for number in numbers {
+                    tally.stored_twice += usize::from(!stored.insert(number));
+                }
                 next = older;
             }
             tally.acknowledged += acknowledged.len();
@@ -127,10 +122,10 @@ impl SharedWriterState {
         for _ in (0..COMMITS_PER_CONNECTION).take_while(|_| !self.ended.load(Ordering::Relaxed)) {
             *number += 1;
             if append(&mut client, self.heads[writer], *number)? == CommitAnswer::Yes {
-                let mut told = lock(&self.told);
-                told.numbers[writer].push(*number);
-                told.longest_pause = told.longest_pause.max(told.last.elapsed());
-                told.last = Instant::now();
+                let mut acks = lock(&self.told);
+                acks.numbers[writer].push(*number);
+                acks.longest_pause = acks.longest_pause.max(acks.last.elapsed());
+                acks.last = Instant::now();
             }
             std::thread::sleep(PACE);
         }
@@ -187,7 +182,6 @@ const ROOT_AFTER: &[u8] = b"tss.";
 /// The pickles of a Persistent, up to the length of its text `numbers`.
 const PAGE_BEFORE: &[u8] = b"\x80\x03cdurus.persistent\nPersistent\n.\x80\x03}X\x07\0\0\0numbersX";
 
-/// The pickle of a reference to a page.
 fn reference(oid: u64) -> Vec<u8> {
     [b"C\x08", &oid.to_be_bytes()[..], b"cdurus.persistent\nPersistent\n\x86Q"].concat()
 }

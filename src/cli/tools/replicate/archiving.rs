@@ -38,7 +38,6 @@ pub struct Archiver {
     /// The `copy` number (how often the replica was created or replaced) of the last file that the archive accepted.
     accepted: Option<u64>,
     handover: ArchiverHandle,
-    /// Bytes added to the archive since the last report.
     added: u64,
     /// How far back restores must reach; None: nothing is removed.
     pub keep: Option<Duration>,
@@ -54,11 +53,17 @@ pub struct ArchiverHandle {
 }
 
 impl ArchiverHandle {
-    /// Offers the replica's file to the writer. `said` and `current` come from the last successful round.
-    pub fn offer(&self, replica: &Replica, said: Option<&Provenance>, current: Option<UpToDateAt>) {
+    /// Offers the replica's file to the writer. `provenance` and `current` come from the last successful round.
+    pub fn offer(
+        &self,
+        replica: &Replica,
+        provenance: Option<&Provenance>,
+        current: Option<UpToDateAt>,
+    ) {
         let Some(held) = replica.held() else { return };
-        let cluster = said.map(|said| said.cluster.clone());
-        let rollback = said.filter(|said| said.confirmed).and_then(|said| said.rollback);
+        let cluster = provenance.map(|source| source.cluster.clone());
+        let confirmed = provenance.filter(|source| source.confirmed);
+        let rollback = confirmed.and_then(|source| source.rollback);
         self.waiting.offer(ArchiveUpdateRequest {
             held,
             cluster,
@@ -89,16 +94,13 @@ impl Archiver {
         let place = place.strip_prefix("archive:").unwrap_or(place);
         let mut writer = Writer::new(archive::open(place, true, keys)?);
         writer.verifies_all = verify_all;
-        let handover = ArchiverHandle {
-            waiting: ArchiveQueue::of_earlier_run(replica)?,
-            archived: Arc::default(),
-        };
+        let waiting = ArchiveQueue::of_earlier_run(replica)?;
         Ok(Archiver {
             place: place.to_owned(),
             writer,
             rebase,
             accepted: None,
-            handover,
+            handover: ArchiverHandle { waiting, archived: Arc::default() },
             added: 0,
             keep: None,
             pruned: None,
@@ -130,10 +132,8 @@ impl Archiver {
                 Some(NextUpload::Retired(number, update)) => {
                     match self.write(&update, Duration::MAX) {
                         Err(WriteError::Failed(ReplicaError::Shelf(error))) => {
-                            errln!(
-                                "{}: a file from before a pack was not archived: {error}",
-                                self.place
-                            );
+                            let place = &self.place;
+                            errln!("{place}: a file from before a pack was not archived: {error}");
                         }
                         written => _ = written?,
                     }
@@ -143,12 +143,13 @@ impl Archiver {
                     let copy = Some(update.held.copy);
                     let rebase = self.rebase && self.accepted != copy;
                     let held = update.held.clone();
-                    let has_it = self.write(&ArchiveUpdateRequest { rebase, ..update }, idle)?;
-                    self.accepted = if has_it { copy } else { self.accepted };
-                    if has_it {
+                    let is_archived =
+                        self.write(&ArchiveUpdateRequest { rebase, ..update }, idle)?;
+                    if is_archived {
+                        self.accepted = copy;
                         self.prune_if_due(&held);
                     }
-                    return Ok(Some(has_it));
+                    return Ok(Some(is_archived));
                 }
             }
         }
@@ -156,9 +157,7 @@ impl Archiver {
 
     fn write(&mut self, update: &ArchiveUpdateRequest, idle: Duration) -> Result<bool, WriteError> {
         let written = self.writer.update(update, idle.as_micros().try_into().unwrap_or(u64::MAX));
-        for remark in self.writer.take_remarks() {
-            errln!("{}: {remark}", self.place);
-        }
+        self.print_remarks();
         *lock(&self.handover.archived) = self.writer.archived();
         let WriteOutcome::Added(bytes) = written? else { return Ok(false) };
         self.added += bytes;
@@ -178,18 +177,22 @@ impl Archiver {
         if let Err(error) = &pruned {
             errln!("{}: old folders are not removed: {error}", self.place);
         }
-        for remark in self.writer.take_remarks() {
-            errln!("{}: {remark}", self.place);
-        }
+        self.print_remarks();
         pruned.is_ok()
     }
 
-    /// Reports the bytes that were added since the last time.
+    fn print_remarks(&mut self) {
+        for remark in self.writer.take_remarks() {
+            errln!("{}: {remark}", self.place);
+        }
+    }
+
+    /// Reports the bytes that were added since the last report.
     pub fn tell_added(&mut self) {
         errln!("{}: {} added", self.place, HumanBytes(std::mem::take(&mut self.added)));
     }
 
-    /// Prints the cause of an error.
+    /// Prints the cause of an error, and returns the failure with advice for the user.
     pub(super) fn failure(&self, error: &WriteError) -> Failure {
         let why = format!("{}: {error}", self.place);
         errln!("packmaster replicate: {why}");
@@ -218,27 +221,25 @@ impl Archiver {
         std::thread::spawn(move || {
             let mut due = Instant::now() + every;
             let mut was_undecided = false;
-            let mut is_told = false;
-            let mut trouble: Option<String> = None;
+            let mut has_reported = false;
+            let mut last_error_kind: Option<String> = None;
             loop {
                 let call = self.handover.waiting.wait(due);
                 let is_last = call == Some(ArchiverWakeReason::Last);
                 let began = Instant::now();
-                let updated = self.update(if call >= Some(ArchiverWakeReason::SourceLost) {
-                    Duration::ZERO
-                } else {
-                    IDLE_EVERY
-                });
+                let records_time = call >= Some(ArchiverWakeReason::SourceLost);
+                let updated = self.update(if records_time { Duration::ZERO } else { IDLE_EVERY });
                 due = began + every;
                 match &updated {
                     Ok(None) => {}
                     Ok(Some(true)) => {
                         lag.archived(began, self.added);
-                        if trouble.take().is_some() || !is_told {
+                        if last_error_kind.is_some() || !has_reported {
                             self.tell_added();
                         }
                         self.added = 0;
-                        is_told = true;
+                        has_reported = true;
+                        last_error_kind = None;
                     }
                     Ok(Some(false)) if was_undecided => {}
                     Ok(Some(false)) => due = due.min(Instant::now() + DECIDE_AFTER),
@@ -246,7 +247,7 @@ impl Archiver {
                     Err(error) => {
                         lag.archive_failed();
                         due = due.min(Instant::now() + RETRY_WITHIN);
-                        self.tell_once(error, &mut trouble);
+                        self.tell_once(error, &mut last_error_kind);
                     }
                 }
                 if is_last {
@@ -262,7 +263,8 @@ impl Archiver {
         let text = error.to_string();
         // The rest of the text differs from one request to the next.
         let kind = text.split(['(', ',', '/']).next().unwrap_or_default().to_owned();
-        if last.replace(kind.clone()) != Some(kind)
+        let previous = last.replace(kind.clone());
+        if previous != Some(kind)
             && let Failure::Advised { advice, .. } = self.failure(error)
         {
             errln!("{advice}");

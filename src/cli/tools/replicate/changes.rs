@@ -22,12 +22,12 @@ pub struct FileChangeWatcher {
 
 impl FileChangeWatcher {
     pub fn of(path: &Path) -> FileChangeWatcher {
-        let (tell, told) = channel();
+        let (sender, events) = channel();
         let watcher = notify::recommended_watcher(move |event: notify::Result<Event>| {
             let event = event.ok().filter(|event| !event.kind.is_access());
             for path in event.into_iter().flat_map(|event| event.paths) {
                 // Fails when the source is dropped and nothing receives any more.
-                let _ = tell.send(path.file_name().unwrap_or_default().to_owned());
+                let _ = sender.send(path.file_name().unwrap_or_default().to_owned());
             }
         });
         let heard = watcher.ok().and_then(|mut watcher| {
@@ -35,20 +35,20 @@ impl FileChangeWatcher {
             for dir in BTreeSet::from_iter(paths.iter().map(|path| parent(path))) {
                 watcher.watch(dir, RecursiveMode::NonRecursive).ok()?;
             }
-            Some((watcher, told))
+            Some((watcher, events))
         });
         FileChangeWatcher { path: path.to_owned(), heard }
     }
 
     /// Returns after a change, or after `within`.
     pub fn wait(&self, within: Duration) {
-        let Some((_, told)) = &self.heard else { return sleep(within.min(POLL_EVERY)) };
+        let Some((_, events)) = &self.heard else { return sleep(within.min(POLL_EVERY)) };
         let paths = with_target(&self.path);
         let until = Instant::now() + within;
-        while let Ok(name) = told.recv_timeout(until.saturating_duration_since(Instant::now())) {
+        while let Ok(name) = events.recv_timeout(until.saturating_duration_since(Instant::now())) {
             if paths.iter().any(|path| path.file_name() == Some(&name)) {
                 // The next check covers the other changes so far as well.
-                while told.try_recv().is_ok() {}
+                while events.try_recv().is_ok() {}
                 return;
             }
         }

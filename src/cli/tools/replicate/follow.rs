@@ -9,6 +9,7 @@ use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use packmaster_core::admin::shell::printable;
 use packmaster_core::replica::{
     Provenance, Replica, ReplicaError, Report, SharedSource, SourceError, UpdateMethod, locked,
 };
@@ -32,7 +33,6 @@ const POLL_AT_LEAST: Duration = Duration::from_secs(1);
 const RETRY: Backoff = Backoff::from_millis(200, 3000);
 /// How often the durable position of the replica is recorded.
 const NOTE_EVERY: Duration = Duration::from_secs(5);
-/// Bytes per second at which the scrub rereads the replica.
 const REREAD_RATE: f64 = (8 << 20) as f64;
 /// The pause after a scrub pass: a multiple of the duration of the pass, and a minimum.
 const REREAD_REST: (u32, Duration) = (10, Duration::from_secs(20));
@@ -47,8 +47,7 @@ struct ReplicaUpdateLoop {
     lag: SharedLagMetrics,
     stops: Arc<AtomicBool>,
     source: Option<SharedSource>,
-    /// The provenance that the source reported in the last successful round.
-    said: Option<Provenance>,
+    provenance: Option<Provenance>,
     current: Option<UpToDateAt>,
     /// The next pause between attempts. It is set only while the source is lost.
     pause: Option<Backoff>,
@@ -80,7 +79,7 @@ pub(super) fn run(args: Args, replica: Replica, archiver: Option<Archiver>) -> R
         lag,
         stops: stops.clone(),
         source: None,
-        said: None,
+        provenance: None,
         current: None,
         pause: None,
         is_ahead: false,
@@ -154,7 +153,7 @@ impl ReplicaUpdateLoop {
 
     fn offer(&self) {
         if let Some(archive) = &self.archive {
-            archive.offer(&self.replica, self.said.as_ref(), self.current);
+            archive.offer(&self.replica, self.provenance.as_ref(), self.current);
         }
     }
 
@@ -168,8 +167,8 @@ impl ReplicaUpdateLoop {
         if let Some(remark) = self.replica.take_remark() {
             errln!("packmaster replicate: {remark}");
         }
-        let said = locked(&source).provenance();
-        self.on_in_step(&round?, said, current);
+        let provenance = locked(&source).provenance();
+        self.on_in_step(&round?, provenance, current);
         self.reread(&source)?;
         sleep(ROUNDS_APART.saturating_sub(current.at.elapsed()));
         if !self.is_stopped() && locked(&source).wait(POLL_AT_LEAST).is_err() {
@@ -179,23 +178,21 @@ impl ReplicaUpdateLoop {
         Ok(())
     }
 
-    fn on_in_step(&mut self, report: &Report, said: Option<Provenance>, current: UpToDateAt) {
+    fn on_in_step(&mut self, report: &Report, provenance: Option<Provenance>, current: UpToDateAt) {
         // A source that was rolled back is behind the replica, so the replica is not known to be current.
         let was_ahead = std::mem::replace(&mut self.is_ahead, report.way == UpdateMethod::Ahead);
         if self.is_ahead {
             self.lag.lost();
             if !was_ahead {
-                tell(&self.args, report, said.as_ref(), current.at.elapsed());
+                tell(&self.args, report, provenance.as_ref(), current.at.elapsed());
             }
             return;
         }
         self.lag.in_step(report, current.at);
-        let node = |said: &Option<Provenance>| said.as_ref().map(|said| said.node.clone());
-        if let Some((before, now)) =
-            node(&self.said).zip(node(&said)).filter(|(before, now)| before != now)
+        if let (Some(before), Some(now)) = (&self.provenance, &provenance)
+            && before.node != now.node
         {
-            let [before, now] =
-                [before, now].map(|name| packmaster_core::admin::shell::printable(&name));
+            let [before, now] = [&before.node, &now.node].map(|name| printable(name));
             errln!(
                 "packmaster replicate: {before} provides no current copy; following {now} instead"
             );
@@ -204,17 +201,16 @@ impl ReplicaUpdateLoop {
         let is_news =
             !matches!(report.way, UpdateMethod::InStep | UpdateMethod::Appended) || was_ahead;
         if is_news || report.cut.is_some() || self.pause.is_some() || self.current.is_none() {
-            tell(&self.args, report, said.as_ref(), current.at.elapsed());
+            tell(&self.args, report, provenance.as_ref(), current.at.elapsed());
         }
         let is_first = self.current.is_none();
-        self.said = said;
+        self.provenance = provenance;
         self.current = Some(current);
         self.pause = None;
         self.offer();
-        self.archive
-            .iter()
-            .filter(|_| is_first)
-            .for_each(|archive| archive.waiting.call(ArchiverWakeReason::Soon));
+        if is_first && let Some(archive) = &self.archive {
+            archive.waiting.call(ArchiverWakeReason::Soon);
+        }
     }
 
     fn on_lost(&mut self, why: &str) {
@@ -226,10 +222,11 @@ impl ReplicaUpdateLoop {
         if self.archive.is_some() && self.replica.load().is_ok() {
             self.offer();
         }
-        self.archive
-            .iter()
-            .filter(|_| self.pause.is_none())
-            .for_each(|archive| archive.waiting.call(ArchiverWakeReason::SourceLost));
+        if self.pause.is_none()
+            && let Some(archive) = &self.archive
+        {
+            archive.waiting.call(ArchiverWakeReason::SourceLost);
+        }
         self.drop_source();
         let retry = self.pause.unwrap_or(RETRY);
         self.pause = Some(retry.doubled());
@@ -241,7 +238,9 @@ impl ReplicaUpdateLoop {
 
     /// Drops the source, unless it is a cluster: that source reconnects by itself, and remembers the members.
     fn drop_source(&mut self) {
-        self.source = self.source.take().filter(|_| node(&self.args).is_some());
+        if node(&self.args).is_none() {
+            self.source = None;
+        }
     }
 
     /// Continues the scrub: rereads as much of the replica as is due.

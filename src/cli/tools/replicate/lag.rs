@@ -18,10 +18,8 @@ const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 #[derive(Clone, Default)]
 pub struct SharedLagMetrics(Arc<Mutex<ReplicaLagMetrics>>);
 
-/// The current values of the metrics.
 #[derive(Default)]
 struct ReplicaLagMetrics {
-    /// When the replica was last in sync with its source.
     in_step: Option<Instant>,
     is_reached: bool,
     bytes: u64,
@@ -31,7 +29,6 @@ struct ReplicaLagMetrics {
     archive: Option<ArchiveLagMetrics>,
 }
 
-/// The current values of the archive's metrics.
 struct ArchiveLagMetrics {
     every: Duration,
     /// When the archive last had everything that the replica had, or else when this process started.
@@ -42,10 +39,10 @@ struct ArchiveLagMetrics {
 }
 
 impl SharedLagMetrics {
-    /// Records a round that left the replica in sync. `asked` is when the round asked the source for its files.
-    pub fn in_step(&self, report: &Report, asked: Instant) {
+    /// Records a round that left the replica in sync. `round_start` is when the round asked the source for its files.
+    pub fn in_step(&self, report: &Report, round_start: Instant) {
         let mut state = lock(&self.0);
-        state.in_step = Some(asked);
+        state.in_step = Some(round_start);
         state.is_reached = true;
         state.bytes = report.len;
         state.newest = report.newest;

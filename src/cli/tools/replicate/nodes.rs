@@ -31,16 +31,15 @@ mod tests;
 pub struct ClusterSource {
     /// Peer addresses that the user has named.
     given: Vec<String>,
-    /// Peer addresses of the members with data, as a node of `origin` has named them.
+    /// Peer addresses of the members with data, as a node of this cluster has named them.
     learned: Vec<String>,
     origin: Option<Origin>,
     /// Addresses that have failed, the most recent last. They are tried after the others.
     failed: Vec<String>,
     credentials: Credentials,
     allow_stale: bool,
-    /// See `waiting_for_given`.
+    /// For this long after a given node has listed its files, no other address is tried.
     patience: Duration,
-    /// When one of the `given` nodes last listed its files.
     given_listed: Option<Instant>,
     current: Option<ConnectedSourceNode>,
     provenance: Option<Provenance>,
@@ -65,7 +64,6 @@ struct ConnectedSourceNode {
     others: old_version::MemberConnections,
 }
 
-/// A node's list of files.
 struct SourceNodeListing {
     files: Vec<FileOffer>,
     provenance: Provenance,
@@ -110,7 +108,6 @@ impl ClusterSource {
         }
     }
 
-    /// The number of nodes that are known.
     pub fn count(&self) -> usize {
         self.given.len().max(self.learned.len())
     }
@@ -219,14 +216,14 @@ impl ClusterSource {
         let mut no_node = NoSourceNodeError { was_reached: true, ..NoSourceNodeError::default() };
         let mut found = Vec::new();
         for address in addresses {
-            let listed =
-                ConnectedSourceNode::connect(address, &self.credentials).and_then(|mut node| {
-                    let listing = node.list(&self.credentials, true)?;
-                    let newest = &listing.files[0];
-                    let last = LastTransaction::offered(&mut node.remote, newest, newest.len)?;
-                    let is_readable = !self.failed.contains(address);
-                    Ok(((is_readable, last.map(|last| (last.epoch, last.seq))), node, listing))
-                });
+            let connected = ConnectedSourceNode::connect(address, &self.credentials);
+            let listed = connected.and_then(|mut node| {
+                let listing = node.list(&self.credentials, true)?;
+                let newest = &listing.files[0];
+                let last = LastTransaction::offered(&mut node.remote, newest, newest.len)?;
+                let is_readable = !self.failed.contains(address);
+                Ok(((is_readable, last.map(|last| (last.epoch, last.seq))), node, listing))
+            });
             match listed {
                 // A node that has lost its Raft log knows no origin, and may have the only data that is left.
                 Ok((.., listing))
@@ -282,11 +279,11 @@ fn origin_of(hello: &Hello) -> Option<Origin> {
     hello.origin[..].try_into().ok().map(Origin)
 }
 
-/// Those `peers`, as named by the node at `teacher`, whose addresses mean the same host when used from this machine.
-fn usable<'a>(teacher: &str, peers: impl Iterator<Item = &'a String>) -> Vec<String> {
-    let is_teacher_here = teacher.starts_with('/') || is_loopback(teacher);
+/// Those `peers`, as named by the node at `informant`, whose addresses mean the same host when used from this machine.
+fn usable<'a>(informant: &str, peers: impl Iterator<Item = &'a String>) -> Vec<String> {
+    let is_informant_local = informant.starts_with('/') || is_loopback(informant);
     let peers = peers.filter(|peer| host_and_port(peer).is_some());
-    peers.filter(|peer| is_teacher_here || !is_loopback(peer)).cloned().collect()
+    peers.filter(|peer| is_informant_local || !is_loopback(peer)).cloned().collect()
 }
 
 fn is_loopback(address: &str) -> bool {

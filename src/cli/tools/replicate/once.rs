@@ -36,14 +36,16 @@ pub(super) fn run(
     let (source, report) = match copied {
         Ok(copied) => copied,
         Err(failure) => {
-            if let Some(archiver) = archiver.filter(|_| failure.is_of_source()) {
+            if failure.is_of_source()
+                && let Some(archiver) = archiver
+            {
                 archive_last_commits(&mut replica, archiver);
             }
             return Err(failure);
         }
     };
     replica.keep_note().map_err(ReplicaError::from)?;
-    let is_confirmed = locked(&source).provenance().is_some_and(|said| said.confirmed);
+    let is_confirmed = locked(&source).provenance().is_some_and(|node| node.confirmed);
     // A replica may be ahead of a plain file that merely lags. It is an error if a majority has confirmed the source,
     // which then cannot lag, or if there is an archive, which must not continue from a lagging source.
     if report.way == UpdateMethod::Ahead && (is_confirmed || archiver.is_some()) {
@@ -159,10 +161,8 @@ fn update_archive(
                 replica.round(source)?;
             }
             None => {
-                return Err(ReplicaError::Refused(
-                    "the replica is damaged, and was not archived".into(),
-                )
-                .into());
+                let why = "the replica is damaged, and was not archived";
+                return Err(ReplicaError::Refused(why.into()).into());
             }
         }
     }

@@ -18,19 +18,17 @@ use packmaster_core::replica::{FileOffer, Provenance, Source, SourceError};
 use packmaster_core::types::Chain;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{
-    AdminReply, AdminRequest, HashFile, ListFiles, Outcome, ReadFile, RefusalCode, WaitFiles,
+    AdminReply, AdminRequest, HashFile, ListFiles, OfferedFile, Outcome, ReadFile, RefusalCode,
+    WaitFiles,
 };
 use packmaster_proto::control::Hello;
 use packmaster_server::security::{Credentials, Stream};
 
-use crate::client;
-use crate::client::GreetingError;
+use crate::client::{self, GreetingError};
 
 type Result<T, E = SourceError> = std::result::Result<T, E>;
 
-/// Length of one read in bytes.
 pub const READ_BYTES: u32 = 1 << 20;
-/// Bytes that are requested in advance.
 const AHEAD_BYTES: u64 = 8 << 20;
 /// How often a node is asked whether it has new data.
 const POLL_EVERY: Duration = Duration::from_millis(100);
@@ -43,7 +41,6 @@ const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// How long a process may take to exit after its input was closed.
 const GOING_MAX: Duration = Duration::from_secs(2);
 
-/// The connection that carries the messages.
 enum Transport {
     Node(Stream),
     Ssh(Child),
@@ -107,7 +104,6 @@ pub struct RemoteSource {
     line: Transport,
     /// Name of the source in messages.
     name: String,
-    /// The hello that a node has sent.
     hello: Hello,
     is_role_too_low: bool,
     count: u64,
@@ -115,7 +111,6 @@ pub struct RemoteSource {
     under_way: VecDeque<(u64, u64, u32)>,
     /// File and offset of the next byte to be received.
     at: (u32, u64),
-    /// Received bytes that were not returned yet.
     have: Bytes,
     allow_stale: bool,
     provenance: Option<Provenance>,
@@ -177,7 +172,6 @@ impl RemoteSource {
         self.allow_stale = allow;
     }
 
-    /// The hello that the node has sent.
     pub(super) fn hello(&self) -> &Hello {
         &self.hello
     }
@@ -269,10 +263,8 @@ fn command_words(command: &str) -> Result<Vec<String>> {
 /// A path as one word for the remote shell, which expands a leading `~/` or `~user/` and nothing else.
 fn remote_path(path: &str) -> String {
     let is_home = |first: &str| {
-        let user = first.strip_prefix('~');
-        user.is_some_and(|user| {
-            user.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
-        })
+        let is_of_name = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
+        first.strip_prefix('~').is_some_and(|user| user.chars().all(is_of_name))
     };
     match path.split_once('/') {
         Some((home, below)) if is_home(home) => format!("{home}/{}", quoted(below)),
@@ -281,7 +273,6 @@ fn remote_path(path: &str) -> String {
     }
 }
 
-/// Why the other side did not greet.
 fn no_greeting(line: &mut Transport, host: &str, packmaster: &str, why: &str) -> SourceError {
     let status = match line {
         Transport::Ssh(child) => ended(child, GOING_MAX),
@@ -309,14 +300,8 @@ impl Source for RemoteSource {
         let list = ListFiles { allow_stale: self.allow_stale, ..ListFiles::default() };
         let reply = self.ask(Verb::ListFiles(list))?;
         self.provenance = reply.provenance.map(Provenance::from);
-        let files = reply.files.into_iter();
-        let offered = |file: packmaster_proto::admin::OfferedFile| FileOffer {
-            id: file.id,
-            name: file.name,
-            identity: file.identity,
-            len: file.len,
-        };
-        Ok(files.map(offered).collect())
+        let offer = |OfferedFile { id, name, identity, len }| FileOffer { id, name, identity, len };
+        Ok(reply.files.into_iter().map(offer).collect())
     }
 
     fn provenance(&self) -> Option<Provenance> {
@@ -352,8 +337,7 @@ impl Source for RemoteSource {
     }
 
     fn hashes(&mut self, file: u32, range: Range<u64>, piece: u64) -> Result<Option<Vec<Chain>>> {
-        let from = range.start;
-        let to = range.end;
+        let Range { start: from, end: to } = range;
         let data = self.ask(Verb::HashFile(HashFile { file, from, to, piece }))?.data;
         let (hashes, rest) = data.as_chunks::<{ Chain::LEN }>();
         if from < to && data.is_empty() {

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use packmaster_core::admin::refusal;
-use packmaster_core::replica::{Source, SourceError};
+use packmaster_core::replica::{FileOffer, Source, SourceError};
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest, HashFile, OfferedFile, Outcome, ReadFile};
 use packmaster_proto::control::Hello;
@@ -62,14 +62,9 @@ fn answer(source: &mut dyn Source, request: AdminRequest) -> Result<AdminReply, 
     let mut reply = AdminReply { id: request.id, ..AdminReply::default() };
     match request.verb {
         Some(Verb::ListFiles(_)) => {
-            let files = source.files()?.into_iter();
-            let offered = files.map(|file| OfferedFile {
-                id: file.id,
-                name: file.name,
-                identity: file.identity,
-                len: file.len,
-            });
-            reply.files = offered.collect();
+            let offer =
+                |FileOffer { id, name, identity, len }| OfferedFile { id, name, identity, len };
+            reply.files = source.files()?.into_iter().map(offer).collect();
         }
         Some(Verb::ReadFile(ReadFile { file, offset, len, .. })) => {
             let mut bytes = vec![0; len.min(READ_BYTES) as usize];
@@ -83,9 +78,7 @@ fn answer(source: &mut dyn Source, request: AdminRequest) -> Result<AdminReply, 
             let hashes = source.hashes(file, from..to, piece)?.unwrap_or_default();
             reply.data = hashes.iter().flat_map(|hash| hash.0).collect();
         }
-        Some(Verb::WaitFiles(wait)) => {
-            source.wait(Duration::from_millis(wait.within_ms.into()))?;
-        }
+        Some(Verb::WaitFiles(wait)) => source.wait(Duration::from_millis(wait.within_ms.into()))?,
         _ => {
             let why = "packmaster on that host does not know this request and is probably an older version";
             return Err(SourceError::Refused(why.to_owned()));

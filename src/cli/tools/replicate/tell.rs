@@ -13,13 +13,14 @@ use serde_json::json;
 use super::{Args, ReplicateOutputFormat};
 use crate::tools::{command_with, print};
 
-/// Prints the result of a round. `said` is the provenance that a node has sent with its files.
-pub(super) fn tell(args: &Args, report: &Report, said: Option<&Provenance>, took: Duration) {
-    let stale = said.filter(|said| args.allow_stale && !said.confirmed);
+/// Prints the result of a round. `provenance` is what a node has sent with its files.
+pub(super) fn tell(args: &Args, report: &Report, provenance: Option<&Provenance>, took: Duration) {
+    let stale = provenance.filter(|provenance| args.allow_stale && !provenance.confirmed);
     let newest = report.newest;
     let time = newest.and_then(|(_, time_us)| rfc3339(time_us));
-    if let Some(said) = stale {
-        errln!("packmaster replicate: {}", warning(said, newest.map_or(0, |(_, time_us)| time_us)));
+    if let Some(provenance) = stale {
+        let time_us = newest.map_or(0, |(_, time_us)| time_us);
+        errln!("packmaster replicate: {}", warning(provenance, time_us));
     }
     if args.output == ReplicateOutputFormat::Json {
         let (way, kept) = match &report.way {
@@ -32,7 +33,7 @@ pub(super) fn tell(args: &Args, report: &Report, said: Option<&Provenance>, took
         };
         let line = json!({
             "outcome": if stale.is_some() { "stale" } else { "in step" }, "stale": stale.is_some(),
-            "node": said.map(|said| &said.node).filter(|node| !node.is_empty()), "way": way, "kept": kept,
+            "node": provenance.map(|source| &source.node).filter(|node| !node.is_empty()), "way": way, "kept": kept,
             "transactions": report.transactions,
             "moved_bytes": report.moved, "file_bytes": report.len, "unfinished_bytes": report.unfinished,
             "seq": newest.map(|(seq, _)| seq), "time": time, "cut": report.cut, "seconds": took.as_secs_f64(),
@@ -65,6 +66,10 @@ pub(super) fn tell(args: &Args, report: &Report, said: Option<&Provenance>, took
         HumanBytes(saved),
         took.as_secs_f64(),
     ));
+    print_remarks(args, report);
+}
+
+fn print_remarks(args: &Args, report: &Report) {
     if report.way == UpdateMethod::Ahead && !args.allow_stale {
         errln!(
             "if the source was rolled back on purpose, copy it again, and keep the current replica beside the new \
@@ -88,7 +93,7 @@ pub(super) fn tell(args: &Args, report: &Report, said: Option<&Provenance>, took
 }
 
 /// The warning about a stale copy whose last transaction has this time.
-fn warning(said: &Provenance, time_us: u64) -> String {
+fn warning(provenance: &Provenance, time_us: u64) -> String {
     let age = HumanDuration(Duration::from_micros(wall_us().saturating_sub(time_us)));
     let lacks = match rfc3339(time_us) {
         Some(time) => format!("it may lack the commits of the last {age}, since {time}"),
@@ -97,6 +102,6 @@ fn warning(said: &Provenance, time_us: u64) -> String {
     format!(
         "the copy is stale: no majority has confirmed what {} holds, so {lacks}, and may end with commits that were \
          never acknowledged",
-        printable(&said.node)
+        printable(&provenance.node)
     )
 }

@@ -33,11 +33,9 @@ struct SharedArchiveQueue {
 }
 
 /// The files in the queue, and any pending reason to wake the writer.
-#[derive(Default)]
 struct ArchiveQueueState {
     /// The old files that wait, oldest first.
     retired: VecDeque<RetiredFile>,
-    /// The number of the most recently retired file.
     count: u64,
     present: Option<ArchiveUpdateRequest>,
     call: Option<ArchiverWakeReason>,
@@ -60,9 +58,8 @@ struct RetiredFile {
     link: Option<PathBuf>,
 }
 
-/// What the writer takes next.
 pub enum NextUpload {
-    /// An old file from before a pack, with the number to pass to `done`.
+    /// An old file from before a pack, with its number in the queue.
     Retired(u64, ArchiveUpdateRequest),
     Present(ArchiveUpdateRequest),
 }
@@ -94,29 +91,21 @@ impl ArchiveQueue {
         }
         left.sort_by_key(|retired| retired.number);
         let count = left.last().map_or(0, |last| last.number);
-        let state = Mutex::new(ArchiveQueueState {
-            retired: left.into(),
-            count,
-            ..ArchiveQueueState::default()
-        });
-        Ok(ArchiveQueue(Arc::new(SharedArchiveQueue {
-            replica: replica.to_owned(),
-            state,
-            changed: Condvar::new(),
-        })))
+        let state = ArchiveQueueState { retired: left.into(), count, present: None, call: None };
+        let replica = replica.to_owned();
+        let shared =
+            SharedArchiveQueue { replica, state: Mutex::new(state), changed: Condvar::new() };
+        Ok(ArchiveQueue(Arc::new(shared)))
     }
 
     /// Queues the replica's file just before a new file replaces it.
     pub fn retire(&self, held: ReplicaFile) {
         let mut state = lock(&self.0.state);
-        let free = place(&self.0.replica)
-            .ok()
-            .and_then(|(dir, _)| PosixDisk::read_only(dir).free_bytes().ok());
+        let dir = place(&self.0.replica).ok();
+        let free = dir.and_then(|(dir, _)| PosixDisk::read_only(dir).free_bytes().ok());
         let is_short = free.is_some_and(|free| free < 2 * held.end);
-        if let Some(mut oldest) = (is_short || state.retired.len() >= RETIRED_MAX)
-            .then(|| state.retired.pop_front())
-            .flatten()
-        {
+        let is_full = is_short || state.retired.len() >= RETIRED_MAX;
+        if is_full && let Some(mut oldest) = state.retired.pop_front() {
             errln!(
                 "packmaster replicate: too many files from before packs are waiting to be archived, so the oldest is \
                  discarded: the archive may have a gap"
@@ -138,7 +127,8 @@ impl ArchiveQueue {
         let replaced =
             state.retired.iter_mut().filter(|retired| retired.held.copy != update.held.copy);
         replaced.for_each(RetiredFile::unlink);
-        if state.present.replace(update).is_none() {
+        let previous = state.present.replace(update);
+        if previous.is_none() {
             state.call = state.call.max(Some(ArchiverWakeReason::Soon));
             self.0.changed.notify_all();
         }
@@ -153,10 +143,8 @@ impl ArchiveQueue {
     /// Waits until `until` or until the writer is woken, and returns the reason for waking it.
     pub fn wait(&self, until: Instant) -> Option<ArchiverWakeReason> {
         let left = until.saturating_duration_since(Instant::now());
-        let waited = self
-            .0
-            .changed
-            .wait_timeout_while(lock(&self.0.state), left, |state| state.call.is_none());
+        let state = lock(&self.0.state);
+        let waited = self.0.changed.wait_timeout_while(state, left, |state| state.call.is_none());
         waited.unwrap_or_else(PoisonError::into_inner).0.call.take()
     }
 
@@ -168,11 +156,9 @@ impl ArchiveQueue {
             return present.map(NextUpload::Present);
         };
         let is_replaced = present.as_ref().is_some_and(|present| present.held.copy != held.copy);
-        let cluster = present.and_then(|present| present.cluster).filter(|_| !is_replaced);
-        let held = held.clone();
         let update = ArchiveUpdateRequest {
-            held,
-            cluster,
+            held: held.clone(),
+            cluster: if is_replaced { None } else { present.and_then(|present| present.cluster) },
             rollback: None,
             current: None,
             rebase: false,
@@ -181,7 +167,6 @@ impl ArchiveQueue {
         Some(NextUpload::Retired(*number, update))
     }
 
-    /// The newest file in the queue.
     pub fn newest(&self) -> Option<ReplicaFile> {
         let state = lock(&self.0.state);
         let present = state.present.as_ref().map(|present| &present.held);

@@ -26,9 +26,8 @@ impl AddressOptions<'_> {
     /// Validates the options. Call this before anything is created.
     pub fn check(&self) -> Result<()> {
         self.http.map(|http| split("--http", http)).transpose()?;
-        if let Some(((host, port), advertise)) =
-            self.peer.map(|peer| split("--peer", peer)).transpose()?.zip(self.advertise)
-        {
+        let peer = self.peer.map(|peer| split("--peer", peer)).transpose()?;
+        if let Some(((host, port), advertise)) = peer.zip(self.advertise) {
             ensure!(
                 host == advertise
                     || is_ip(host, IpAddr::is_unspecified)
@@ -51,9 +50,10 @@ impl AddressOptions<'_> {
         let present = raw.member.first().map(|member| &member.peer).or(raw.listen.peer.as_ref());
         let present = present.cloned().unwrap_or_default();
         let (listening_host, present_port) = split("listen.peer", &present)?;
-        let advertised =
-            raw.advertise.clone().filter(|_| is_ip(listening_host, IpAddr::is_unspecified));
-        let present_host = advertised.as_deref().unwrap_or(listening_host);
+        let present_host = match raw.advertise.clone() {
+            Some(advertised) if is_ip(listening_host, IpAddr::is_unspecified) => advertised,
+            _ => listening_host.to_owned(),
+        };
         let (given_host, port) = match self.peer.map(|peer| split("--peer", peer)).transpose()? {
             // The first invitation moves a loopback port to the network. Repeating the command must not move it back.
             Some((host, port)) if is_ip(host, IpAddr::is_loopback) || host == "localhost" => {
@@ -63,7 +63,7 @@ impl AddressOptions<'_> {
             None => (None, present_port),
         };
         let specific = given_host.filter(|host| !is_ip(host, IpAddr::is_unspecified));
-        let host = self.advertise.or(specific).unwrap_or(present_host);
+        let host = self.advertise.or(specific).unwrap_or(&present_host);
         raw.listen.peer =
             Some(given_host.map_or_else(|| listening(host, port), |given| joined(given, port)));
         match raw.member.first_mut() {

@@ -37,11 +37,8 @@ pub(super) fn check_markers(
     }
     let Some(first) = obstacles.first() else { return Ok(()) };
     let paths = Vec::from_iter(obstacles.iter().map(|marker| word(&marker.path)));
-    bail!(
-        "{}\nTo start over with an empty database: rm {}",
-        way_to_database(file, first),
-        paths.join(" ")
-    )
+    let advice = way_to_database(file, first);
+    bail!("{advice}\nTo start over with an empty database: rm {}", paths.join(" "))
 }
 
 /// Whether a node that starts from this file has no commits.

@@ -135,9 +135,8 @@ fn has_never_served(home: &EnrolmentDirectory) -> Result<bool> {
     let disk = PosixDisk::read_only(home.path());
     if RaftLog::exists(&disk)? {
         // An unreadable log is not an error here: the node reports it when it starts.
-        return Ok(
-            known_state(&disk).is_ok_and(|state| state.is_none_or(|state| state.epoch().0 == 0))
-        );
+        let Ok(state) = known_state(&disk) else { return Ok(false) };
+        return Ok(state.is_none_or(|state| state.epoch().0 == 0));
     }
     let files = [CURRENT, FIRST].map(|name| open_read_only(&home.path().join(name)));
     let Some(file) = files.into_iter().flatten().next() else { return Ok(false) };

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use packmaster_core::storage::task::{CURRENT, FIRST};
+use packmaster_core::storage::task::FIRST;
 use packmaster_proto::entry::Token;
 use packmaster_server::config::{DURUS_PORT, OneOrMore, RawConfig, host_and_port};
 use packmaster_server::enrolment::address::{self, HTTP_PLUS, LOOPBACK, PEER_PLUS, joined};
@@ -19,8 +19,9 @@ use packmaster_server::{errln, outln, proxy};
 use super::addresses::AddressOptions;
 use super::empty::LOST_DISK;
 use super::{
-    check_addresses, claim_to_start, exit, exit_preferring_root, imported, missing_directories,
-    refuse_if_left, refuse_if_removed, remove_unused, service, word, write_node,
+    check_addresses, claim_to_start, exit, exit_preferring_root, has_database, imported,
+    missing_directories, refuse_if_left, refuse_if_removed, remove_unused, service, word,
+    write_node,
 };
 use crate::client::here;
 use crate::client::units::{self, SystemdUnit};
@@ -101,24 +102,7 @@ fn join(args: &Args) -> Result<()> {
     }
     let home = match &token {
         Some(token) => home_for(token, args)?,
-        None => {
-            args.data.iter().try_for_each(|data| check_without_token(data))?;
-            let runs = |home: &EnrolmentDirectory| {
-                matches!(home.role(), Some(Certified::Node | Certified::Proxy))
-            };
-            let has_node =
-                args.data.is_none() && !here::homes(EnrolmentDirectory::is_node).is_empty();
-            let found = here::home(
-                args.data.as_deref(),
-                |home| if has_node { home.is_node() } else { runs(home) },
-                "--data ",
-            );
-            found.map_err(|why| {
-                anyhow!(
-                    "a new node needs a token, which `packmaster invite` prints. Without one, {why}"
-                )
-            })?
-        }
+        None => existing_home(args.data.as_deref())?,
     };
     let role = token.as_ref().map(|token| certified_role(token.role())).or(home.role());
     let created = missing_directories(&home);
@@ -128,6 +112,19 @@ fn join(args: &Args) -> Result<()> {
         _ => start_node(&home, token.as_ref(), args),
     };
     started.inspect_err(|_| remove_unused(&created))
+}
+
+/// Finds the directory to start without a token. Unless one is given, a node's is preferred to a proxy's.
+fn existing_home(data: Option<&Path>) -> Result<EnrolmentDirectory> {
+    data.into_iter().try_for_each(check_without_token)?;
+    let has_node = data.is_none() && !here::homes(EnrolmentDirectory::is_node).is_empty();
+    let runs =
+        |home: &EnrolmentDirectory| matches!(home.role(), Some(Certified::Node | Certified::Proxy));
+    let found =
+        here::home(data, |home| if has_node { home.is_node() } else { runs(home) }, "--data ");
+    found.map_err(|why| {
+        anyhow!("a new node needs a token, which `packmaster invite` prints. Without one, {why}")
+    })
 }
 
 /// Refuses a directory in which nothing can be started without a token.
@@ -158,26 +155,26 @@ fn home_for(token: &Token, args: &Args) -> Result<EnrolmentDirectory> {
     if args.data.is_some() || usual.exists() || role.is_administrator() {
         return Ok(EnrolmentDirectory::new(args.data.as_ref().unwrap_or(&usual))?);
     }
-    let is_its = |home: &EnrolmentDirectory| belongs_to(home, token);
-    let earlier = here::homes(|home| is_its(home) && home.removal_notice().is_none()).pop();
+    let is_of_token = |home: &EnrolmentDirectory| belongs_to(home, token);
+    let earlier = here::homes(|home| is_of_token(home) && home.removal_notice().is_none()).pop();
     // The disk of an installed service may not be mounted.
     let name = format!("packmaster-{}-{}.service", token.cluster, token.name);
     let unmounted = units::installed()
         .into_iter()
         .find(|unit| unit.name == name && unit.missing_directory().is_some());
-    let earlier = earlier.or(unmounted.map(|unit| unit.home));
-    let packaged = || service::packaged_directory(role, is_its).filter(|_| args.service);
-    Ok(earlier.map_or_else(|| EnrolmentDirectory::new(&packaged().unwrap_or(usual)), Ok)?)
+    if let Some(earlier) = earlier.or(unmounted.map(|unit| unit.home)) {
+        return Ok(earlier);
+    }
+    let packaged = if args.service { service::packaged_directory(role, is_of_token) } else { None };
+    Ok(EnrolmentDirectory::new(&packaged.unwrap_or(usual))?)
 }
 
 fn start_proxy(home: &EnrolmentDirectory, token: Option<&Token>, args: &Args) -> Result<()> {
     ensure!(args.peer.is_none(), "a proxy has no peer port: leave out --peer");
     let mut listen = args.listen.clone();
     if args.host.is_some() || args.port.is_some() {
-        listen.push(joined(
-            args.host.as_deref().unwrap_or(LOOPBACK),
-            args.port.unwrap_or(DURUS_PORT),
-        ));
+        let host = args.host.as_deref().unwrap_or(LOOPBACK);
+        listen.push(joined(host, args.port.unwrap_or(DURUS_PORT)));
     }
     if args.service || SystemdUnit::of(home).is_some() {
         claim_to_start(home, args.service)?;
@@ -190,21 +187,16 @@ fn start_proxy(home: &EnrolmentDirectory, token: Option<&Token>, args: &Args) ->
         "The same command starts this proxy again. To run it under systemd: packmaster service {}",
         word(home.path())
     );
-    Err(home
-        .exec("proxy", &Vec::from_iter(args.overrides.iter().map(|given| format!("--set={given}"))))
-        .into())
+    let options = Vec::from_iter(args.overrides.iter().map(|given| format!("--set={given}")));
+    Err(home.exec("proxy", &options).into())
 }
 
 fn certify(home: &EnrolmentDirectory, token: &Token) -> Result<()> {
     if !has_redeemed(home, token) {
         redeem(home, token)?;
     }
-    errln!(
-        "{} is {} of {}. To use `packmaster ctl`, run:",
-        token.name,
-        role_name(token.role()),
-        token.cluster
-    );
+    let role = role_name(token.role());
+    errln!("{} is {role} of {}. To use `packmaster ctl`, run:", token.name, token.cluster);
     let nodes = packmaster_core::admin::shell::quoted(&home.note()?.nodes.join(","));
     outln!("export PACKMASTER_TLS={} PACKMASTER_NODES={nodes}", word(&home.tls()));
     Ok(())
@@ -217,7 +209,7 @@ fn start_node(home: &EnrolmentDirectory, token: Option<&Token>, args: &Args) -> 
     );
     refuse_if_removed(home)?;
     let is_new = !home.configuration().exists();
-    let has_data = home.path().join(CURRENT).symlink_metadata().is_ok();
+    let has_data = has_database(home.path());
     ensure!(
         !has_data || home.has_note(),
         "{} has the data of a node that was configured by hand, or that has lost its tls directory: name a new \
@@ -225,7 +217,9 @@ fn start_node(home: &EnrolmentDirectory, token: Option<&Token>, args: &Args) -> 
         home.path().display()
     );
     let lock = claim_to_start(home, args.service)?;
-    if let Some(original) = home.note()?.original.filter(|_| lock.is_some()) {
+    if let Some(original) = home.note()?.original
+        && lock.is_some()
+    {
         imported::check_unused_copy(&original.path, home)?;
     }
     if let Some(token) = token.filter(|token| !has_redeemed(home, token)) {
@@ -302,11 +296,9 @@ fn with_addresses(mut raw: RawConfig, args: &Args) -> Result<RawConfig> {
     let is_new = raw.join.is_some() && raw.listen.peer.is_none();
     if raw.join.is_some() && (is_new || args.host.is_some() || args.port.is_some()) {
         let present = raw.listen.durus.as_ref().and_then(|all| host_and_port(all.0.first()?));
-        let advertise = args
-            .advertise
-            .clone()
-            .or(raw.advertise.clone())
-            .context("give the name or address of this host with --advertise")?;
+        let advertise = args.advertise.clone().or(raw.advertise.clone());
+        let advertise =
+            advertise.context("give the name or address of this host with --advertise")?;
         let host =
             args.host.as_deref().or(present.map(|(host, _)| host)).unwrap_or(LOOPBACK).to_owned();
         let addresses = |port: u16| {

@@ -37,7 +37,6 @@ use crate::tools::shelf::{export, verify};
 use crate::tools::{command_with, open_read_only, place};
 
 const POLL: Duration = Duration::from_millis(100);
-/// Time limit for the removal of one member.
 const REMOVAL_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug, clap::Args)]
@@ -63,24 +62,10 @@ pub fn run(args: &Args) -> ExitCode {
 fn leave(args: &Args) -> Result<()> {
     args.data.iter().try_for_each(|data| refuse_if_left(&EnrolmentDirectory::new(data)?))?;
     let home = here::home(args.data.as_deref(), EnrolmentDirectory::is_node, "--data ")?;
-    let is_original = |other: &EnrolmentDirectory| !other.is_same(&home) && other.is_copy_of(&home);
-    let services = units::installed().into_iter().map(|unit| unit.home);
-    if here::running_in(&home).is_none()
-        && let Some(original) =
-            here::running().into_iter().map(|node| node.home).chain(services).find(is_original)
-    {
-        bail!(
-            "{} is a copy of the directory of {}, and may lack commits. To leave: packmaster leave --data {}",
-            home.path().display(),
-            original.title(),
-            word(original.path())
-        );
-    }
+    refuse_if_copy(&home)?;
     let raw = home.read_node()?;
-    let file = args
-        .file
-        .clone()
-        .unwrap_or_else(|| home.path().with_file_name(format!("{}-stock.durus", raw.cluster)));
+    let usual = || home.path().with_file_name(format!("{}-stock.durus", raw.cluster));
+    let file = args.file.clone().unwrap_or_else(usual);
     check_new_file(&file)?;
     tempfile::tempfile_in(place(&file)?.0)
         .with_context(|| format!("cannot write {}: name another file", file.display()))?;
@@ -138,6 +123,23 @@ fn leave(args: &Args) -> Result<()> {
     Ok(())
 }
 
+fn refuse_if_copy(home: &EnrolmentDirectory) -> Result<()> {
+    let is_original = |other: &EnrolmentDirectory| !other.is_same(home) && other.is_copy_of(home);
+    let services = units::installed().into_iter().map(|unit| unit.home);
+    if here::running_in(home).is_none()
+        && let Some(original) =
+            here::running().into_iter().map(|node| node.home).chain(services).find(is_original)
+    {
+        bail!(
+            "{} is a copy of the directory of {}, and may lack commits. To leave: packmaster leave --data {}",
+            home.path().display(),
+            original.title(),
+            word(original.path())
+        );
+    }
+    Ok(())
+}
+
 fn print_leftovers(home: &EnrolmentDirectory, leftovers: Leftovers) {
     let mut leftovers = leftovers.into_lines();
     if let Some(unit) = SystemdUnit::of(home) {
@@ -176,11 +178,9 @@ fn try_writing(home: &EnrolmentDirectory, file: &Path) -> Result<()> {
     let _ = std::fs::remove_file(&trial);
     let written = write(&home.path().join(CURRENT), &trial);
     let _ = std::fs::remove_file(&trial);
+    let file = file.display();
     written.map(drop).with_context(|| {
-        format!(
-            "the cluster continues to run, since its data cannot be exported to {}",
-            file.display()
-        )
+        format!("the cluster continues to run, since its data cannot be exported to {file}")
     })
 }
 
@@ -220,12 +220,8 @@ fn remove_others(node: &RunningNode) -> Result<()> {
                     force: true,
                     reason: "packmaster leave".to_owned(),
                 };
-                why = node
-                    .client
-                    .change(Verb::RemoveMember(remove))
-                    .err()
-                    .map(|why| format!(" ({why})"))
-                    .unwrap_or_default();
+                let refusal = node.client.change(Verb::RemoveMember(remove)).err();
+                why = refusal.map(|why| format!(" ({why})")).unwrap_or_default();
             }
             if began.elapsed() > REMOVAL_MAX {
                 bail!(
@@ -245,11 +241,8 @@ fn write(source: &Path, file: &Path) -> Result<String> {
     let objects = past::open(source, &PointInTime::default())?;
     let (directory, name) = place(file)?;
     let disk = PosixDisk::new(directory).for_copies().writing_behind();
-    let built = export::write(
-        &FilePrefix::of(open_read_only(source)?, objects.reached().end),
-        &disk,
-        name,
-    )?;
+    let committed = FilePrefix::of(open_read_only(source)?, objects.reached().end);
+    let built = export::write(&committed, &disk, name)?;
     verify::examine(&PosixDisk::read_only(directory), name)?;
     Ok(format!("all commits up to {} ({})", past::describe(&objects), HumanBytes(built.base_len)))
 }

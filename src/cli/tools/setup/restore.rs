@@ -42,12 +42,8 @@ impl ServeRestoreArgs {
 
     /// The default for `--file`, named after the archive. `None` without `--restore`.
     pub fn default_file(&self) -> Option<PathBuf> {
-        let name = self
-            .place()?
-            .trim_end_matches('/')
-            .rsplit('/')
-            .next()
-            .filter(|name| !name.is_empty() && !name.starts_with('.'));
+        let name = self.place()?.trim_end_matches('/').rsplit('/').next();
+        let name = name.filter(|name| !name.is_empty() && !name.starts_with('.'));
         Some(format!("{}.durus", name.unwrap_or("restored")).into())
     }
 
@@ -104,11 +100,8 @@ impl ServeRestoreArgs {
         let last =
             LastTransaction::read(restored.len()?, |offset, buf| restored.read_at(offset, buf))?;
         let state = last.map(|last| {
-            format!(
-                ", up to seq {} of {}",
-                last.seq,
-                packmaster_core::admin::rfc3339(last.time_us).unwrap_or_default()
-            )
+            let time = packmaster_core::admin::rfc3339(last.time_us).unwrap_or_default();
+            format!(", up to seq {} of {time}", last.seq)
         });
         outln!(
             "Restored {}{}, with the old settings ({} changed). The new cluster {}.",

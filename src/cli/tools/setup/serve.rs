@@ -1,5 +1,7 @@
 //! `packmaster serve`: one node in place of `durus -s`.
 
+use std::fs::File;
+use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -90,18 +92,19 @@ pub struct Args {
 pub fn run(mut args: Args) -> ExitCode {
     args.single.file = args.single.file.or_else(|| args.restore.default_file());
     args.names_directory = args.single.data.is_some();
-    if let (true, None, Some(file)) = (args.service, &args.single.data, &args.single.file) {
+    if args.service
+        && !args.names_directory
+        && let Some(file) = &args.single.file
+    {
         args.single.data = packaged_directory(file);
     }
     let exit = if args.service || args.stop { exit_preferring_root } else { exit };
-    exit(
-        "serve",
-        match args.single.file.as_deref() {
-            Some(file) if args.readonly => serve_read_only(&args.single, file),
-            Some(file) if !args.stop => start(&args, file),
-            _ => stop(&args.single),
-        },
-    )
+    let result = match args.single.file.as_deref() {
+        Some(file) if args.readonly => serve_read_only(&args.single, file),
+        Some(file) if !args.stop => start(&args, file),
+        _ => stop(&args.single),
+    };
+    exit("serve", result)
 }
 
 /// The data directory of the packages, unless this file has its own directory already or another node uses it.
@@ -110,8 +113,8 @@ fn packaged_directory(file: &Path) -> Option<PathBuf> {
         let original = home.note().ok().and_then(|note| note.original);
         original.is_some_and(|original| Some(original.path) == normalised(file).ok())
     };
-    service::packaged_directory(Role::Node, is_of_file)
-        .filter(|_| !file.with_extension("packmaster").exists())
+    let packaged = service::packaged_directory(Role::Node, is_of_file)?;
+    (!file.with_extension("packmaster").exists()).then_some(packaged)
 }
 
 impl Args {
@@ -129,11 +132,8 @@ fn start(args: &Args, file: &Path) -> Result<()> {
     if args.service {
         service::check_systemd()?;
     }
-    if let Some(class) = args
-        .storage_class
-        .as_ref()
-        .filter(|class| !class.ends_with("FileStorage") && !class.ends_with("ShelfStorage"))
-    {
+    let is_served = |class: &str| class.ends_with("FileStorage") || class.ends_with("ShelfStorage");
+    if let Some(class) = args.storage_class.as_deref().filter(|class| !is_served(class)) {
         bail!(
             "{class} is not served. Convert the storage first: packmaster shelf import {} NEW.durus",
             word(file)
@@ -176,19 +176,13 @@ fn check_paths(config: &Config, file: &Path, home: &EnrolmentDirectory) -> Resul
         home.path() != file,
         "the node's directory must not have the same name as the file: name another directory with --data"
     );
-    ensure!(
-        file.parent().is_some_and(Path::is_dir),
-        "the directory of {} does not exist",
-        file.display()
-    );
+    let has_directory = file.parent().is_some_and(Path::is_dir);
+    ensure!(has_directory, "the directory of {} does not exist", file.display());
     // The option is saved, so a mistake would also fail later starts. The data directory is created later.
     let Some(log) = &config.log.file else { return Ok(()) };
     let directory = log.parent().unwrap_or(log);
-    ensure!(
-        !log.is_dir() && log != home.path(),
-        "the --logfile {} is a directory: name a file in it",
-        log.display()
-    );
+    let is_directory = log.is_dir() || log == home.path();
+    ensure!(!is_directory, "the --logfile {} is a directory: name a file in it", log.display());
     if directory == home.path() {
         return Ok(());
     }
@@ -210,9 +204,7 @@ fn check_new_database(
     home: &EnrolmentDirectory,
 ) -> Result<()> {
     let config = given.clone().check()?;
-    if std::fs::File::open(file)
-        .is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied)
-    {
+    if File::open(file).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) {
         packmaster_server::sudo::note_needs_owner_of(file);
     }
     check_import(&config)?;
@@ -238,20 +230,16 @@ fn check_no_service_has_it(new: &Config, home: &EnrolmentDirectory) -> Result<()
         DurusAddress::Tcp(address) => host_and_port(address).map(|(_, port)| port),
         _ => None,
     };
-    let is_taken_by = |other: &Config| {
-        other.listen.durus.iter().any(|theirs| {
-            let is_same = |ours: &DurusAddress| {
-                ours == theirs || port(ours).is_some() && port(ours) == port(theirs)
-            };
-            new.listen.durus.iter().any(is_same)
-        })
+    let is_used_by_new = |theirs: &DurusAddress| {
+        let mut addresses = new.listen.durus.iter();
+        addresses.any(|ours| ours == theirs || port(ours).is_some() && port(ours) == port(theirs))
     };
     for unit in units::installed().into_iter().filter(|unit| !unit.home.is_same(home)) {
         let Some(other) = unit.home.read_node().ok().and_then(|raw| raw.check().ok()) else {
             continue;
         };
         ensure!(
-            other.cluster != new.cluster || !is_taken_by(&other),
+            other.cluster != new.cluster || !other.listen.durus.iter().any(is_used_by_new),
             "no new database is created in {}, because a service of this host has a database {} on that port, in {}. \
              To see it: {}\nFor a second database, choose another port with --port.",
             home.path().display(),
@@ -343,7 +331,10 @@ fn choose_ports(
         (&single.peer, &mut member.peer, &before.peer),
         (&single.http, &mut member.http, &before.http),
     ] {
-        let Some((_, first)) = host_and_port(wanted).filter(|_| option.is_none()) else { continue };
+        if option.is_some() {
+            continue;
+        }
+        let Some((_, first)) = host_and_port(wanted) else { continue };
         let all = (first..first.saturating_add(OTHER_PORTS))
             .map(|port| address::joined(address::LOOPBACK, port));
         let mut all = Vec::from_iter(all);
@@ -361,7 +352,7 @@ fn choose_ports(
 fn check_kind(file: &Path) -> Result<()> {
     let (directory, name) = place(file)?;
     let mut head = Vec::new();
-    std::io::Read::read_to_end(&mut std::io::Read::take(std::fs::File::open(file)?, 8), &mut head)?;
+    File::open(file)?.take(8).read_to_end(&mut head)?;
     if head.is_empty() || head == b"SHELF-1\n" {
         Ok(())
     } else {
@@ -417,14 +408,13 @@ fn stop(single: &SingleNodeArgs) -> Result<()> {
         Some(_) => Some(single::raw(single)?.data),
         None => single.data.clone(),
     };
-    let listens =
-        |node: &here::RunningNode| {
-            let address = node.status.own().map_or("", |own| &own.addresses.durus);
-            single.address.first().map_or(
-                host_and_port(address).is_some_and(|(_, port)| port == single.port),
-                |given| single::socket(given).is_ok_and(|given| given == address),
-            )
-        };
+    let listens = |node: &here::RunningNode| {
+        let address = node.status.own().map_or("", |own| &own.addresses.durus);
+        match single.address.first() {
+            Some(given) => single::socket(given).is_ok_and(|given| given == address),
+            None => host_and_port(address).is_some_and(|(_, port)| port == single.port),
+        }
+    };
     let home = match directory {
         Some(directory) => Some(EnrolmentDirectory::new(&directory)?),
         None => here::running().into_iter().find(listens).map(|node| node.home),
@@ -462,9 +452,6 @@ fn serve_read_only(single: &SingleNodeArgs, file: &Path) -> Result<()> {
     let address = address::joined(&single.host, single.port);
     let listener = std::net::TcpListener::bind(&address)
         .with_context(|| format!("cannot listen on {address}"))?;
-    serve::run(
-        &listener,
-        past::open(file, &past::PointInTime::default())?,
-        &file.display().to_string(),
-    )
+    let objects = past::open(file, &past::PointInTime::default())?;
+    serve::run(&listener, objects, &file.display().to_string())
 }

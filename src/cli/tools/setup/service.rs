@@ -58,25 +58,17 @@ pub struct Args {
 }
 
 pub fn run(args: &Args) -> ExitCode {
-    exit_preferring_root(
-        "service",
-        if args.remove { remove(args.data.as_deref()) } else { install(args) },
-    )
+    let result = if args.remove { remove(args.data.as_deref()) } else { install(args) };
+    exit_preferring_root("service", result)
 }
 
 fn install(args: &Args) -> Result<()> {
-    let home = here::home(
-        args.data.as_deref(),
-        |home| matches!(home.role(), Some(Role::Node | Role::Proxy)),
-        "",
-    )?;
+    let is_server =
+        |home: &EnrolmentDirectory| matches!(home.role(), Some(Role::Node | Role::Proxy));
+    let home = here::home(args.data.as_deref(), is_server, "")?;
     if args.print {
-        outln!(
-            "{}",
-            SystemdUnitSpec::new(place::unit(&home)?, user::present_user(&home)?)?
-                .text()?
-                .trim_end()
-        );
+        let plan = SystemdUnitSpec::new(place::unit(&home)?, user::present_user(&home)?)?;
+        outln!("{}", plan.text()?.trim_end());
         return Ok(());
     }
     super::refuse_if_removed(&home)?;
@@ -101,10 +93,8 @@ fn install(args: &Args) -> Result<()> {
     let title = home.title();
     if is_in_terminal(unit) {
         start_unit(&plan)?;
-        outln!(
-            "{} is enabled. Press Ctrl-C in the terminal that runs {title}.",
-            unit.file.display()
-        );
+        let file = unit.file.display();
+        outln!("{file} is enabled. Press Ctrl-C in the terminal that runs {title}.");
     } else if restart_if_changed(&plan)? {
         // Do not wait for the cluster: the caller may be about to start the other nodes.
         wait::until_ready(unit, false).map_err(|error| after_failure(unit, is_first, &error))?;
@@ -152,10 +142,8 @@ fn change_to_common_user(home: &EnrolmentDirectory) -> Result<()> {
     process::stop(home)?;
     user::change_owner(&home.path().canonicalize()?, former.uid, common)
         .with_context(|| format!("cannot change the owner of {}", home.path().display()))?;
-    outln!(
-        "{} now belongs to the user packmaster. Run packmaster commands with sudo.",
-        home.path().display()
-    );
+    let directory = home.path().display();
+    outln!("{directory} now belongs to the user packmaster. Run packmaster commands with sudo.");
     Ok(())
 }
 
@@ -198,11 +186,8 @@ pub(super) fn start(home: &EnrolmentDirectory) -> Result<()> {
         wait::until_ready(unit, true).map_err(|error| after_failure(unit, false, &error))?;
     }
     let user = user_name(plan.user.uid);
-    outln!(
-        "Ready: {} runs as a service of the user {user}.\n  {}",
-        home.title(),
-        unit.command("status")
-    );
+    let status = unit.command("status");
+    outln!("Ready: {} runs as a service of the user {user}.\n  {status}", home.title());
     Ok(())
 }
 
@@ -298,14 +283,9 @@ fn write(home: &EnrolmentDirectory, chooses_user: bool) -> Result<SystemdUnitSpe
 fn inputs(plan: &SystemdUnitSpec) -> Result<String> {
     let unit = &plan.unit;
     let program = plan.program.metadata()?;
+    let text = plan.text()?;
     let mut hash = Sha1::new();
-    hash.update(format!(
-        "{} {} {} {:?}",
-        plan.text()?,
-        plan.settings,
-        program.len(),
-        program.modified()?
-    ));
+    hash.update(format!("{text} {} {} {:?}", plan.settings, program.len(), program.modified()?));
     for file in [environment::file(unit), unit.home.files().key] {
         hash.update(std::fs::read(file)?);
     }
@@ -387,17 +367,12 @@ fn remove_unit(unit: &SystemdUnit) -> Result<()> {
     // After `apt remove`, only the drop-in of a packaged unit is left.
     if !unit.is_packaged() || place::has_packaged(&unit.name) {
         stop_unit(unit)?;
-        unit.systemctl(&[
-            "disable",
-            "--quiet",
-            &text::socket_unit(unit).unwrap_or_else(|| unit.name.clone()),
-        ])?;
+        let enabled = text::socket_unit(unit).unwrap_or_else(|| unit.name.clone());
+        unit.systemctl(&["disable", "--quiet", &enabled])?;
     }
-    for file in [environment::file(unit)]
-        .into_iter()
-        .chain(text::socket_drop_in(unit))
-        .chain([unit.file.clone()])
-    {
+    let files =
+        [Some(environment::file(unit)), text::socket_drop_in(unit), Some(unit.file.clone())];
+    for file in files.into_iter().flatten() {
         match std::fs::remove_file(&file) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 return Err(error).with_context(|| format!("cannot delete {}", file.display()));

@@ -3,8 +3,7 @@
 use std::path::Path;
 
 use anyhow::Result;
-use packmaster_core::shelf;
-use packmaster_core::shelf::{Adopted, Shelf, ShelfError, TornTail};
+use packmaster_core::shelf::{self, Adopted, Shelf, ShelfError, TornTail};
 use packmaster_core::storage::Disk;
 use packmaster_core::types::Seq;
 use packmaster_server::disk::posix::PosixDisk;

@@ -42,8 +42,7 @@ enum ObjectChangeKind {
 }
 
 impl ObjectChangeKind {
-    const ALL: [ObjectChangeKind; 3] =
-        [ObjectChangeKind::Added, ObjectChangeKind::Changed, ObjectChangeKind::Gone];
+    const ALL: [Self; 3] = [Self::Added, Self::Changed, Self::Gone];
 
     fn name(self) -> &'static str {
         ["added", "changed", "gone"][self as usize]
@@ -78,22 +77,19 @@ pub fn diff(args: &Args) -> Result<()> {
 fn compare(
     old: &mut ObjectLocations,
     new: &mut ObjectLocations,
-    tell: &mut dyn FnMut(Oid, ObjectChangeKind, String) -> Result<()>,
+    on_change: &mut dyn FnMut(Oid, ObjectChangeKind, String) -> Result<()>,
 ) -> Result<()> {
     let mut oids: Vec<Oid> = old.oids().chain(new.oids()).collect();
     oids.sort_unstable();
     oids.dedup();
     for oid in oids {
-        let change = match (old.record(oid)?, new.record(oid)?) {
-            (None, Some(after)) => Some((ObjectChangeKind::Added, class_of(after)?)),
-            (Some(before), None) => Some((ObjectChangeKind::Gone, class_of(before)?)),
+        match (old.record(oid)?, new.record(oid)?) {
+            (None, Some(after)) => on_change(oid, ObjectChangeKind::Added, class_of(after)?)?,
+            (Some(before), None) => on_change(oid, ObjectChangeKind::Gone, class_of(before)?)?,
             (Some(before), Some(after)) if before != after => {
-                Some((ObjectChangeKind::Changed, class_of(after)?))
+                on_change(oid, ObjectChangeKind::Changed, class_of(after)?)?
             }
-            _ => None,
-        };
-        if let Some((change, class)) = change {
-            tell(oid, change, class)?;
+            _ => {}
         }
     }
     Ok(())
@@ -142,14 +138,14 @@ mod tests {
         };
         let a = &[(0, &b"root"[..], &[][..]), (1, b"\x80\x02cm\nA\n.", &[]), (2, b"gone", &[])];
         let b = &[(0, &b"root"[..], &[][..]), (1, b"\x80\x02cm\nB\n.", &[]), (3, b"new", &[])];
-        let mut told = Vec::new();
+        let mut changes = Vec::new();
         let (mut old, mut new) =
             (objects("a", plain_file(a, &[])), objects("b", plain_file(b, &[])));
         compare(&mut old, &mut new, &mut |oid, change, class| {
-            told.push(format!("{} {oid} {class}", change.name()));
+            changes.push(format!("{} {oid} {class}", change.name()));
             Ok(())
         })
         .unwrap();
-        assert_eq!(told, ["changed 1 m.B", "gone 2 ?", "added 3 ?"]);
+        assert_eq!(changes, ["changed 1 m.B", "gone 2 ?", "added 3 ?"]);
     }
 }

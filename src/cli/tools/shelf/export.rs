@@ -59,7 +59,7 @@ pub(super) fn part(name: &str) -> String {
     format!("{name}.part")
 }
 
-/// Runs a build into `part(name)`, and renames the result to `name`.
+/// Runs a build into a partial file, and renames that to `name`.
 pub(super) fn finish(build: BuildBaseJob, disk: &dyn Disk, name: &str) -> Result<FinishedBase> {
     let part = part(name);
     let built = run(build, disk).inspect_err(|_| {

@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufReader, Read};
+use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -33,7 +34,6 @@ mod sqlite;
 const DFS20: &[u8; 6] = b"DFS20\0";
 const DFS20_RECORDS: u64 = 14;
 const SQLITE: &[u8; 6] = b"SQLite";
-/// Number of objects requested at once.
 const BATCH: usize = 500;
 /// Length of a transaction in the intermediate file, in bytes.
 const GATHER_BYTES: usize = 1 << 20;
@@ -63,20 +63,16 @@ pub fn write(source: &str, disk: &dyn Disk, name: &str) -> Result<FinishedBase> 
     let built = gather(source, disk, &loose)
         .and_then(|()| finish(BuildBaseJob::plain(loose.clone(), part(name)), disk, name));
     match disk.remove(&loose) {
-        Err(error) if built.is_ok() => return Err(error.into()),
-        _ => {}
+        Err(error) if built.is_ok() => Err(error.into()),
+        _ => built,
     }
-    built
 }
 
 /// Writes all objects of the source into a file, in any order. It may contain several versions of an object.
 fn gather(source: &str, disk: &dyn Disk, name: &str) -> Result<()> {
-    let is_socket = |path: &Path| {
-        use std::os::unix::fs::FileTypeExt;
-        path.metadata().is_ok_and(|meta| meta.file_type().is_socket())
-    };
     let path = Path::new(source);
-    let is_server = source.starts_with('@') || is_socket(path);
+    let is_socket = || path.metadata().is_ok_and(|meta| meta.file_type().is_socket());
+    let is_server = source.starts_with('@') || is_socket();
     let create = || ImportStagingFile::create(disk, name);
     if is_server || (!path.exists() && host_and_port(source).is_some()) {
         let mut loose = create()?;
@@ -121,7 +117,11 @@ fn from_server(client: &mut DurusClient, to: &mut ImportStagingFile) -> Result<(
                     LoadResponse::Record(record) => {
                         to.put(oid, record).map_err(io::Error::other)?;
                         let refs = refs(record).map_err(io::Error::other)?;
-                        todo.extend(refs.map(|oid| oid.0).filter(|oid| seen.insert(*oid)));
+                        for Oid(oid) in refs {
+                            if seen.insert(oid) {
+                                todo.insert(oid);
+                            }
+                        }
                     }
                 }
                 Ok(())

@@ -13,8 +13,9 @@ use packmaster_core::types::Tip;
 use packmaster_server::terminal::EscapingWriter;
 use serde::Serialize;
 
-use super::past::{PointInTime, class_of, oid, time_us};
+use super::past::{PointInTime, class_of, parse_oid};
 use super::{OutputFormat, progress_bar, scan_at};
+use crate::tools::moments::parse_time_us;
 use crate::tools::open_read_only;
 
 /// Bytes that are read of a record to find its class.
@@ -28,13 +29,13 @@ pub struct Args {
     pub limit: Option<usize>,
     /// Show only transactions from this time on: 2026-12-19T14:00:00+01:00, "2026-12-19 14:00" (UTC), or a time ago
     /// such as 2h
-    #[arg(long, value_name = "T", value_parser = time_us)]
+    #[arg(long, value_name = "T", value_parser = parse_time_us)]
     pub since: Option<u64>,
     /// Show only transactions up to this time
-    #[arg(long, value_name = "T", value_parser = time_us)]
+    #[arg(long, value_name = "T", value_parser = parse_time_us)]
     pub until: Option<u64>,
     /// Show only transactions that stored this object
-    #[arg(long, value_parser = oid)]
+    #[arg(long, value_parser = parse_oid)]
     pub oid: Option<u64>,
     /// Show only transactions that stored an object of this class, with or without its module
     #[arg(long)]
@@ -115,13 +116,8 @@ impl TransactionJsonRow {
     }
 
     fn plain(offset: u64, bytes: u64, objects: usize) -> TransactionJsonRow {
-        TransactionJsonRow {
-            kind: "plain".to_owned(),
-            objects: objects as u64,
-            offset,
-            bytes,
-            ..TransactionJsonRow::default()
-        }
+        let kind = "plain".to_owned();
+        Self { kind, objects: objects as u64, offset, bytes, ..Self::default() }
     }
 
     fn cells(&self) -> [String; 7] {
@@ -152,23 +148,20 @@ pub fn log(args: &Args) -> Result<()> {
             ScanItem::Seal { offset, meta, tip } => {
                 (TransactionJsonRow::chained(*offset, 0, meta, tip), Some(meta), &[][..])
             }
-            ScanItem::Chained { offset, records, meta, tip, .. } => (
-                TransactionJsonRow::chained(*offset, records.len(), meta, tip),
-                Some(meta),
-                *records,
-            ),
+            ScanItem::Chained { offset, records, meta, tip, .. } => {
+                let row = TransactionJsonRow::chained(*offset, records.len(), meta, tip);
+                (row, Some(meta), *records)
+            }
         };
         if !args.wants_time(meta) || !args.wants_one_of(&file, row.offset, records) {
             return;
         }
-        if rows.len() == limit {
+        rows.push_back(row);
+        if rows.len() > limit {
             rows.pop_front();
         }
-        if limit > 0 {
-            rows.push_back(row);
-        }
     });
-    print(rows.iter(), args.output)?;
+    print(&rows, args.output)?;
     // Everything that could be read is shown before an error.
     let (_, end) = scanned?;
     if let Some(TornTail { offset, len }) = end.torn {
@@ -177,10 +170,7 @@ pub fn log(args: &Args) -> Result<()> {
     Ok(())
 }
 
-fn print<'a>(
-    rows: impl Iterator<Item = &'a TransactionJsonRow>,
-    output: OutputFormat,
-) -> Result<()> {
+fn print(rows: &VecDeque<TransactionJsonRow>, output: OutputFormat) -> Result<()> {
     let mut out = EscapingWriter(io::BufWriter::new(io::stdout().lock()));
     match output {
         OutputFormat::Json => {
@@ -193,7 +183,8 @@ fn print<'a>(
             let mut table = comfy_table::Table::new();
             table.load_preset(comfy_table::presets::NOTHING);
             table.set_header(["SEQ", "EPOCH", "KIND", "TIME", "OBJECTS", "BYTES", "CHAIN"]);
-            writeln!(out, "{}", table.add_rows(rows.map(TransactionJsonRow::cells)).trim_fmt())?;
+            table.add_rows(rows.iter().map(TransactionJsonRow::cells));
+            writeln!(out, "{}", table.trim_fmt())?;
         }
     }
     Ok(out.flush()?)

@@ -15,8 +15,7 @@ use packmaster_server::system::wall_us;
 
 use super::progress_bar;
 use crate::client::{Client, Failure, refused};
-pub use crate::tools::moments::time_us;
-use crate::tools::moments::{PastTime, past_time};
+use crate::tools::moments::{PastTime, parse_past_time};
 use crate::tools::open_read_only;
 
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
@@ -25,7 +24,7 @@ pub struct PointInTime {
     #[arg(long, value_name = "N", conflicts_with = "at_time")]
     at_seq: Option<u64>,
     /// State at this time: 2026-12-19T14:00:00+01:00, "2026-12-19 14:00" (UTC), or a time ago such as 2h
-    #[arg(long, value_name = "T", value_parser = past_time)]
+    #[arg(long, value_name = "T", value_parser = parse_past_time)]
     at_time: Option<PastTime>,
 }
 
@@ -136,8 +135,8 @@ pub fn describe(objects: &ObjectLocations) -> String {
     }
 }
 
-/// Reads an oid such as 12 or 0x0c.
-pub fn oid(text: &str) -> Result<u64> {
+/// Parses an oid such as 12 or 0x0c.
+pub fn parse_oid(text: &str) -> Result<u64> {
     let parsed = match text.strip_prefix("0x") {
         Some(digits) => u64::from_str_radix(digits, 16),
         None => text.parse(),

@@ -23,12 +23,10 @@ use sha1::{Digest, Sha1};
 
 /// Bytes read and hashed at a time, few enough for the processor's cache.
 const HASH_BYTES: u64 = 256 << 10;
-/// Length of a run of transactions in bytes.
 const RUN_BYTES: u64 = 4 << 20;
 /// Bytes read between two messages to the other threads.
 const STEP_BYTES: u64 = 4 << 20;
 
-/// The result of verifying a whole file.
 pub struct FileVerificationResult {
     pub scan: Scan,
     pub end: ScanResult,
@@ -100,7 +98,6 @@ pub fn prove(
     Ok(FileVerificationResult { scan, end, bad })
 }
 
-/// Reads the file and distributes the work.
 fn read(
     scan: &mut Scan,
     ends_in_chain: bool,
@@ -111,10 +108,8 @@ fn read(
     let mut run = TransactionRun { range: 0..0, before: Chain::ZERO };
     // Sending fails if a thread has ended with an error, which is reported when it is joined.
     let hand_out = |run: &mut TransactionRun, tip: &Tip| {
-        let whole = std::mem::replace(
-            run,
-            TransactionRun { range: tip.offset..tip.offset, before: tip.chain },
-        );
+        let next = TransactionRun { range: tip.offset..tip.offset, before: tip.chain };
+        let whole = std::mem::replace(run, next);
         if !whole.range.is_empty() {
             let _ = runs.send(whole);
         }
@@ -164,9 +159,7 @@ fn prove_seals(
     let mut bad = Vec::new();
     let mut bytes = vec![0; HASH_BYTES as usize];
     for before in seals {
-        let upto = match &before {
-            SealHasherMessage::Offset(offset) | SealHasherMessage::Seal(offset, _) => *offset,
-        };
+        let (SealHasherMessage::Offset(upto) | SealHasherMessage::Seal(upto, _)) = before;
         while at < upto {
             let piece = &mut bytes[..(upto - at).min(HASH_BYTES) as usize];
             file.read_at(at, piece)?;
@@ -205,7 +198,7 @@ fn prove_runs(
                 bad.push(HashMismatch::Transaction { offset });
             }
             before = chain;
-            offset = offset + tx.len() as u64;
+            offset += tx.len() as u64;
         }
         bar.inc(bytes.len() as u64);
     }

@@ -5,9 +5,8 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, bail};
 use packmaster_core::admin::shell::quoted;
-use packmaster_core::shelf;
 use packmaster_core::shelf::reconstruct::MergeOutcome;
-use packmaster_core::shelf::{Repaired, ShelfError, reconstruct};
+use packmaster_core::shelf::{self, Repaired, ShelfError, TornTail, reconstruct};
 use packmaster_core::storage::set_aside::SetAsideFile;
 use packmaster_core::storage::task::CURRENT;
 use packmaster_core::storage::{Disk, DiskFile, set_aside};
@@ -26,7 +25,7 @@ pub struct Args {
 
 pub fn repair(args: &Args) -> Result<()> {
     let (dir, name) = place(&args.file)?;
-    let shown = args.file.display();
+    let path = args.file.display();
     let disk = PosixDisk::new(dir);
     let is_of_node = disk.read_link(CURRENT)?.is_some();
     let disk = if is_of_node { disk.private() } else { disk.for_copies() };
@@ -34,7 +33,7 @@ pub fn repair(args: &Args) -> Result<()> {
         // A file that this user may not read need not be damaged.
         open_read_only(&args.file)?;
         bail!(
-            "{shown} is in the data directory of a node. Start the node: it repairs the file from the other nodes. If \
+            "{path} is in the data directory of a node. Start the node: it repairs the file from the other nodes. If \
              all nodes have the same damage, stop this node, and add --from BACKUP. Without a backup: packmaster ctl \
              salvage"
         );
@@ -45,7 +44,7 @@ pub fn repair(args: &Args) -> Result<()> {
         && let Some(kept) = set_aside::read(&disk)?.filter(|kept| kept.is_all)
         && let Some(copy) = &copy
     {
-        return restore_kept(&disk, &kept, copy, &shown.to_string());
+        return restore_kept(&disk, &kept, copy, &path.to_string());
     }
     let repair = if is_of_node { shelf::repair_uncut } else { shelf::repair };
     let repaired = repair(&disk, name, copy.as_ref());
@@ -53,7 +52,7 @@ pub fn repair(args: &Args) -> Result<()> {
         (ShelfError::Corrupt { .. }, None) => anyhow!(
             "{error}\nnext: packmaster shelf repair {0} --from COPY  # another copy of this file, such as a backup\n\
              next: packmaster shelf salvage {0}  # without a copy: lists what is lost",
-            quoted(&shown.to_string())
+            quoted(&path.to_string())
         ),
         (ShelfError::Corrupt { .. }, Some(copy)) => anyhow!(
             "{error}\n{} has no bytes that match the hashes at that offset: try another copy. Without a copy, \
@@ -63,20 +62,16 @@ pub fn repair(args: &Args) -> Result<()> {
         _ => error.into(),
     })?;
     if written.is_empty() && cut.is_none() {
-        outln!("{shown}: there is nothing to repair");
+        outln!("{path}: there is nothing to repair");
         return Ok(());
     }
     for range in &written {
-        outln!("{shown}: repaired {} bytes at offset {}", range.end - range.start, range.start);
+        outln!("{path}: repaired {} bytes at offset {}", range.end - range.start, range.start);
     }
-    if let Some(cut) = cut {
-        outln!(
-            "{shown}: cut off an incomplete transaction of {} bytes at offset {}",
-            cut.len,
-            cut.offset
-        );
+    if let Some(TornTail { offset, len }) = cut {
+        outln!("{path}: cut off an incomplete transaction of {len} bytes at offset {offset}");
     }
-    outln!("{shown}: the file is intact now; the old bytes are kept in: {}", kept.join(" "));
+    outln!("{path}: the file is intact now; the old bytes are kept in: {}", kept.join(" "));
     Ok(())
 }
 
@@ -85,23 +80,23 @@ fn restore_kept(
     disk: &dyn Disk,
     kept: &SetAsideFile,
     copy: &Arc<dyn DiskFile>,
-    shown: &str,
+    path: &str,
 ) -> Result<()> {
     let piece = &kept.pieces[0].name;
     let merged =
         reconstruct::from_copies(disk, kept, std::slice::from_ref(copy)).with_context(|| {
-            format!("reconstruct {shown} with {piece}, where the node has kept its damaged part")
+            format!("reconstruct {path} with {piece}, where the node has kept its damaged part")
         })?;
     match merged {
         MergeOutcome::Whole(restored) => {
             outln!(
-                "{shown}: reconstructed up to seq {} with {piece}; the node uses the result when it starts",
+                "{path}: reconstructed up to seq {} with {piece}; the node uses the result when it starts",
                 restored.tip.seq
             );
             Ok(())
         }
         MergeOutcome::Lacks(offset) => bail!(
-            "{shown} is damaged after offset {offset}, and {} has no bytes that match the hashes there: try another \
+            "{path} is damaged after offset {offset}, and {} has no bytes that match the hashes there: try another \
              copy. Nothing was changed",
             copy.name()
         ),

@@ -49,8 +49,8 @@ pub fn salvage(args: &Args) -> Result<()> {
         DamagedFileReader::file(&disk, name)?
     })?;
     let report = plan.report(usize::MAX)?;
-    let shown = |path: &Path| quoted(&path.to_string_lossy());
-    let mut command = format!("packmaster shelf salvage {} {}", shown(&args.file), shown(&dest));
+    let quote = |path: &Path| quoted(&path.to_string_lossy());
+    let mut command = format!("packmaster shelf salvage {} {}", quote(&args.file), quote(&dest));
     if report.has_loss() {
         command += &format!(" --accept-loss {}", report.accept_loss);
     }
@@ -70,13 +70,12 @@ pub fn salvage(args: &Args) -> Result<()> {
     if let Some(next) = next {
         text += &format!("\nnext: {next}");
     }
-    json["outcome"] = json!(if is_done {
-        "done"
-    } else if writes {
-        "refused"
-    } else {
-        "listed"
-    });
+    let outcome = match (writes, is_accepted) {
+        (true, true) => "done",
+        (true, false) => "refused",
+        (false, _) => "listed",
+    };
+    json["outcome"] = json!(outcome);
     json["next"] = json!(next);
     match args.output {
         OutputFormat::Table => writeln!(EscapingWriter(io::stdout().lock()), "{text}")?,

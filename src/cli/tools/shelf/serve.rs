@@ -24,7 +24,6 @@ use packmaster_server::{errln, outln};
 
 use super::past::{self, PointInTime};
 
-/// Bytes read from a client at a time.
 const READ_BYTES: usize = 64 << 10;
 /// A long answer is sent in pieces of about this length.
 const SEND_BYTES: usize = 1 << 20;
@@ -83,16 +82,16 @@ fn answer(served: &ServerState, mut stream: TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let limits = Limits::default();
     let broken = |reason: packmaster_core::durus::CloseReason| io::Error::other(reason.to_string());
-    let mut heard = BytesMut::new();
-    let mut told = BytesMut::new();
+    let mut input = BytesMut::new();
+    let mut output = BytesMut::new();
     let mut read = vec![0; READ_BYTES];
     let mut is_committing = false;
     loop {
         if is_committing {
-            if let Some(data) = wire::take_commit_data(&mut heard, &limits).map_err(broken)? {
+            if let Some(data) = wire::take_commit_data(&mut input, &limits).map_err(broken)? {
                 is_committing = false;
                 if !data.is_empty() {
-                    told.put_u8(INVALID);
+                    output.put_u8(INVALID);
                     if !served.has_refused.swap(true, Ordering::Relaxed) {
                         errln!(
                             "a client tried to commit and was answered with a conflict: this server is read-only"
@@ -101,54 +100,54 @@ fn answer(served: &ServerState, mut stream: TcpStream) -> io::Result<()> {
                 }
                 continue;
             }
-        } else if let Some(command) = wire::take_command(&mut heard, &limits).map_err(broken)? {
+        } else if let Some(command) = wire::take_command(&mut input, &limits).map_err(broken)? {
             match command {
                 Command::Version(version) => {
-                    told.put_u32(PROTOCOL_VERSION);
+                    output.put_u32(PROTOCOL_VERSION);
                     if version != PROTOCOL_VERSION {
-                        return stream.write_all(&told);
+                        return stream.write_all(&output);
                     }
                 }
                 Command::NewOids(count) => {
                     let first = served.next_oid.fetch_add(count.into(), Ordering::Relaxed);
-                    (first..first + u64::from(count)).for_each(|oid| told.put_u64(oid));
+                    (first..first + u64::from(count)).for_each(|oid| output.put_u64(oid));
                 }
-                Command::Load(oid) => load(served, oid, &mut told)?,
+                Command::Load(oid) => load(served, oid, &mut output)?,
                 Command::Bulk(oids) => {
                     for oid in oids {
-                        load(served, oid, &mut told)?;
-                        if told.len() >= SEND_BYTES {
-                            stream.write_all(&told.split())?;
+                        load(served, oid, &mut output)?;
+                        if output.len() >= SEND_BYTES {
+                            stream.write_all(&output.split())?;
                         }
                     }
                 }
                 // Nothing has changed.
-                Command::Sync => told.put_u32(0),
+                Command::Sync => output.put_u32(0),
                 Command::Commit => {
-                    told.put_u32(0);
+                    output.put_u32(0);
                     is_committing = true;
                 }
-                Command::Pack => told.put_u8(OKAY),
+                Command::Pack => output.put_u8(OKAY),
                 Command::Quit | Command::Goodbye => return Ok(()),
             }
             continue;
         }
-        stream.write_all(&told.split())?;
+        stream.write_all(&output.split())?;
         match stream.read(&mut read)? {
             0 => return Ok(()),
-            len => heard.extend_from_slice(&read[..len]),
+            len => input.extend_from_slice(&read[..len]),
         }
     }
 }
 
-fn load(served: &ServerState, oid: Oid, told: &mut BytesMut) -> io::Result<()> {
+fn load(served: &ServerState, oid: Oid, output: &mut BytesMut) -> io::Result<()> {
     let mut objects = lock(&served.objects);
     match objects.record(oid).map_err(|error| io::Error::other(error.to_string()))? {
         Some(record) => {
-            put_record_header(told, record);
-            told.put_slice(record);
+            put_record_header(output, record);
+            output.put_slice(record);
         }
-        None => told.put_u8(KEY_ERROR),
+        None => output.put_u8(KEY_ERROR),
     }
     Ok(())
 }

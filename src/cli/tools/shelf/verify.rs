@@ -25,10 +25,8 @@ use super::proof::{FileVerificationResult, HashMismatch, prove};
 use super::{progress_bar, scan_at};
 use crate::tools::{error_text, open_read_only, place};
 
-/// Exit statuses.
 const TORN: u8 = 3;
 const APPENDED_TO: u8 = 4;
-/// The file is healthy but has no hash chain.
 pub const NO_CHAIN: u8 = 5;
 const DAMAGED: u8 = 6;
 /// Only this many entries of a long list are shown, and the others counted.
@@ -63,7 +61,6 @@ pub enum SuggestedRemedy {
     Import,
 }
 
-/// The content of a file in numbers.
 #[derive(Default)]
 struct FileContentSummary {
     transactions: u64,
@@ -155,21 +152,21 @@ pub fn verify(args: &Args) -> Result<u8> {
         },
         Ok(examined) => examined,
     };
-    let shown = path.display().to_string();
-    writeln!(out, "{shown}: {verdict}: {state}")?;
+    let name = path.display().to_string();
+    writeln!(out, "{name}: {verdict}: {state}")?;
     match next {
         None if *restore_check => check_restore(path, &mut out),
         None => Ok(0),
         Some(SuggestedRemedy::Mend(verb)) => {
-            writeln!(out, "next: packmaster shelf {verb} {}", quoted(&shown))?;
+            writeln!(out, "next: packmaster shelf {verb} {}", quoted(&name))?;
             Ok(if verb == ADOPT { APPENDED_TO } else { TORN })
         }
         Some(SuggestedRemedy::Import) => {
             writeln!(
                 out,
                 "next: packmaster config single --file {}  # prints a configuration for a node that serves a copy of \
-                 it; for a cluster, add to the configuration: import = {shown:?}",
-                quoted(&shown)
+                 it; for a cluster, add to the configuration: import = {name:?}",
+                quoted(&name)
             )?;
             let restored = if *restore_check { check_restore(path, &mut out)? } else { 0 };
             Ok(if restored == 0 { NO_CHAIN } else { restored })
@@ -189,13 +186,8 @@ fn check_restore(file: &Path, out: &mut dyn Write) -> Result<u8> {
         writeln!(out, "the file has no root object: nothing was ever stored in it")?;
         return Ok(DAMAGED);
     }
-    writeln!(
-        out,
-        "restore check: {}; {} objects, {} of them in use",
-        past::describe(&objects),
-        all,
-        reached.len()
-    )?;
+    let state = past::describe(&objects);
+    writeln!(out, "restore check: {state}; {all} objects, {} of them in use", reached.len())?;
     let line =
         |(from, to): &(Oid, Oid)| format!("object {from} refers to {to}, which does not exist");
     tell_some(&dangling.iter().map(line).collect::<Vec<_>>(), out)?;
@@ -211,8 +203,6 @@ fn tell_some(lines: &[String], out: &mut dyn Write) -> Result<()> {
     }
     Ok(())
 }
-
-// ---- where it is damaged ----
 
 /// Describes the damage: which part is affected, which objects it contains, and what is intact. `first` is the first
 /// fault from the beginning of the file.
@@ -275,11 +265,9 @@ fn tell_transaction(file: &Arc<dyn DiskFile>, offset: u64) -> Result<(String, bo
     file.read_at(offset, &mut head)?;
     let mut bytes = vec![0; announced_len(&head).unwrap_or_default() as usize];
     file.read_at(offset, &mut bytes)?;
-    let turned = find_flipped_bit(&before, &bytes);
-    let place = match turned {
-        Some((at, _)) => {
-            format!("one bit of the byte at offset {} is wrong", offset + at as u64)
-        }
+    let flipped = find_flipped_bit(&before, &bytes);
+    let place = match flipped {
+        Some((at, _)) => format!("one bit of the byte at offset {} is wrong", offset + at as u64),
         None => "is damaged".to_owned(),
     };
     let what = match parse(&bytes) {
@@ -297,7 +285,7 @@ fn tell_transaction(file: &Arc<dyn DiskFile>, offset: u64) -> Result<(String, bo
         }
         Err(_) => "a transaction".to_owned(),
     };
-    Ok((format!("{what}: {} bytes at offset {offset}: {place}", bytes.len()), turned.is_some()))
+    Ok((format!("{what}: {} bytes at offset {offset}: {place}", bytes.len()), flipped.is_some()))
 }
 
 /// The base has a single hash. The table of checksums that a node keeps beside its file shows the damaged blocks.
@@ -322,13 +310,11 @@ fn tell_base(path: &Path, file: &Arc<dyn DiskFile>, seal: &Range<u64>) -> Result
         let inside = places[first..].iter().take_while(|(offset, _)| *offset < block + CHECK_BLOCK);
         inside.take(SHOWN).map(|(_, oid)| oid.to_string()).collect::<Vec<_>>().join(" ")
     };
-    let told = blocks.iter().take(SHOWN).map(|block| {
-        format!(
-            "\n  {CHECK_BLOCK} bytes at offset {block}, which contain the objects {}",
-            objects(*block)
-        )
+    let lines = blocks.iter().take(SHOWN).map(|block| {
+        let oids = objects(*block);
+        format!("\n  {CHECK_BLOCK} bytes at offset {block}, which contain the objects {oids}")
     });
-    Ok(format!("{packed}; damaged blocks: {}{}", blocks.len(), told.collect::<String>()))
+    Ok(format!("{packed}; damaged blocks: {}{}", blocks.len(), lines.collect::<String>()))
 }
 
 #[cfg(test)]
@@ -381,13 +367,16 @@ mod tests {
         let mut bytes = fs::read(&path)?;
         bytes[at as usize] ^= 16;
         fs::write(&path, bytes)?;
-        let mut told = Vec::new();
-        tell_damage(&path, &disk.open("site.durus")?, (0, Seq(2)), &mut told)?;
-        let told = String::from_utf8(told)?;
-        assert!(told.contains(&format!("one bit of the byte at offset {at} is wrong")), "{told}");
-        assert!(told.contains("seq 2 of") && told.contains("stored 1 (app.Page)"), "{told}");
-        assert!(told.contains("the packed part and 2 of 3 transactions"), "{told}");
-        assert!(told.contains("next: packmaster shelf repair "), "{told}");
+        let mut output = Vec::new();
+        tell_damage(&path, &disk.open("site.durus")?, (0, Seq(2)), &mut output)?;
+        let output = String::from_utf8(output)?;
+        assert!(
+            output.contains(&format!("one bit of the byte at offset {at} is wrong")),
+            "{output}"
+        );
+        assert!(output.contains("seq 2 of") && output.contains("stored 1 (app.Page)"), "{output}");
+        assert!(output.contains("the packed part and 2 of 3 transactions"), "{output}");
+        assert!(output.contains("next: packmaster shelf repair "), "{output}");
         Ok(())
     }
 }

@@ -11,7 +11,7 @@ use packmaster_server::pickle::Reader;
 use packmaster_server::terminal::EscapingWriter;
 use serde_json::json;
 
-use super::past::{PointInTime, class_of, oid};
+use super::past::{PointInTime, class_of, parse_oid};
 use super::{OutputFormat, progress_bar, scan_at};
 use crate::tools::open_read_only;
 
@@ -19,7 +19,7 @@ use crate::tools::open_read_only;
 pub struct Args {
     file: PathBuf,
     /// The object's id, such as 12 or 0x0c; 0 is the root
-    #[arg(value_parser = oid)]
+    #[arg(value_parser = parse_oid)]
     oid: u64,
     #[command(flatten)]
     at: PointInTime,
@@ -108,23 +108,16 @@ pub fn show(args: &Args) -> Result<()> {
     let version = versions.last().expect("there is at least one");
     let (class, lines) = version.lines();
     let refs: Vec<u64> = refs(&version.record)?.map(|oid| oid.0).collect();
+    let bytes = version.record.len();
     let mut out = EscapingWriter(io::stdout().lock());
     if args.output == OutputFormat::Json {
-        let seq = version.seq;
-        let time = &version.time;
-        let bytes = version.record.len();
+        let ObjectVersion { seq, time, .. } = version;
         let object = json!({
             "oid": args.oid, "class": class, "seq": seq, "time": time, "bytes": bytes, "refs": refs, "state": lines,
         });
         return Ok(writeln!(out, "{object}")?);
     }
-    writeln!(
-        out,
-        "oid {}: {class}, {} bytes, stored {}",
-        args.oid,
-        version.record.len(),
-        version.by()
-    )?;
+    writeln!(out, "oid {}: {class}, {bytes} bytes, stored {}", args.oid, version.by())?;
     for line in lines {
         writeln!(out, "  {line}")?;
     }
@@ -141,9 +134,7 @@ pub fn history(args: &Args) -> Result<()> {
         let class = class_of(&version.record)?;
         let bytes = version.record.len();
         if args.output == OutputFormat::Json {
-            let seq = version.seq;
-            let epoch = version.epoch;
-            let time = &version.time;
+            let ObjectVersion { seq, epoch, time, .. } = &version;
             let row = json!({"oid": args.oid, "class": class, "seq": seq, "epoch": epoch, "time": time,
                 "bytes": bytes});
             writeln!(out, "{row}")?;

@@ -49,14 +49,14 @@ pub fn go_back(drill: &mut Drill) -> Result<String> {
     drill.spread_clients()?;
     drill.work_for(drill.size.dwell)?;
     drill.check_data()?;
-    let asked = now();
+    let started = now();
     drill.type_line(format!("packmaster ctl restore --at-seq {seq} --yes"))?;
-    drill.clients.note_restore(RecordedRestore { state, asked, done: now() });
+    drill.clients.note_restore(RecordedRestore { state, asked: started, done: now() });
     Ok(format!(
         "The drill paused the clients briefly, to record the state after transaction {seq}. {:.1} s later the running \
          cluster was told to restore that state. The clients stayed connected and kept working. Exactly the commits \
          between that state and the restore are gone.",
-        (asked - state) as f64 / 1e9
+        (started - state) as f64 / 1e9
     ))
 }
 

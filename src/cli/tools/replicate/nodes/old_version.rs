@@ -76,7 +76,7 @@ fn acknowledged_seq(
     let of_master = status_of(node, status, master, credentials)?;
     let is_open =
         of_master.master.as_ref() == Some(master) && of_master.verdict != Verdict::Unavailable;
-    let own = of_master.own().filter(|_| is_open);
+    let own = if is_open { of_master.own() } else { None };
     let own = own.ok_or_else(|| format!("{master} is not a master with a majority"))?;
     let mut voters: Vec<_> = of_master.nodes.iter().filter(|row| row.raft_voter).collect();
     // A dead host costs a timeout, so the voters that answer the master are asked first.
@@ -117,14 +117,15 @@ fn status_of(
     if name == status.answered_by {
         return Ok(status.clone());
     }
-    let mut ask = |mut remote: RemoteSource| Ok::<_, SourceError>((remote.status()?, remote));
-    let (theirs, remote) = match node.others.remove(name).map(&mut ask) {
+    let mut request_status =
+        |mut remote: RemoteSource| Ok::<_, SourceError>((remote.status()?, remote));
+    let (theirs, remote) = match node.others.remove(name).map(&mut request_status) {
         Some(Ok(answered)) => answered,
         _ => {
             let peer = status.node(name).map(|row| &row.addresses.peer);
             let address = usable(&node.address, peer.into_iter()).pop();
             let address = address.ok_or_else(|| format!("{name} has no address for this host"))?;
-            let answered = RemoteSource::node(&address, credentials).and_then(ask);
+            let answered = RemoteSource::node(&address, credentials).and_then(request_status);
             answered.map_err(|error| format!("{name} does not answer at {error}"))?
         }
     };

@@ -17,10 +17,8 @@ const SESSION_TOKENS: [&str; 2] = ["AWS_SESSION_TOKEN", "AWS_TOKEN"];
 pub(super) fn file(unit: &SystemdUnit) -> PathBuf {
     // A unit of a user is in CONFIG/systemd/user.
     let config = unit.user.as_ref().and_then(|_| unit.file.ancestors().nth(3));
-    config
-        .unwrap_or(Path::new("/etc"))
-        .join("packmaster")
-        .join(Path::new(&unit.name).with_extension("env"))
+    let directory = config.unwrap_or(Path::new("/etc")).join("packmaster");
+    directory.join(Path::new(&unit.name).with_extension("env"))
 }
 
 /// Adds the variables `AWS_*` of this command, and keeps all others, except for the session token of a replaced key.
@@ -59,10 +57,9 @@ fn assigns(line: &str, name: &str) -> bool {
 /// The files that variables name, such as `AWS_CA_BUNDLE`.
 pub(super) fn named_files(file: &Path) -> Vec<PathBuf> {
     let text = std::fs::read_to_string(file).unwrap_or_default();
-    let values = text
-        .lines()
-        .filter_map(|line| Some(line.split_once('=')?.1.trim().trim_matches(['"', '\''])));
-    values.map(PathBuf::from).filter(|path| path.is_absolute() && path.exists()).collect()
+    let values = text.lines().filter_map(|line| Some(line.split_once('=')?.1));
+    let paths = values.map(|value| PathBuf::from(value.trim().trim_matches(['"', '\''])));
+    paths.filter(|path| path.is_absolute() && path.exists()).collect()
 }
 
 /// Replaces the file atomically, so that a power cut leaves no partial unit.

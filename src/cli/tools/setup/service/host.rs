@@ -53,25 +53,18 @@ fn check_user_instance() -> Result<()> {
 fn check_program() -> Result<()> {
     let program = std::env::current_exe()?;
     let mut trial = Command::new("systemd-run");
-    trial
-        .args(["--quiet", "--collect", "--service-type=oneshot", "--"])
-        .arg(&program)
-        .arg("--version");
-    let done = trial.output().context("cannot run systemd-run")?;
+    trial.args(["--quiet", "--collect", "--service-type=oneshot", "--"]).arg(&program);
+    let done = trial.arg("--version").output().context("cannot run systemd-run")?;
     if done.status.success() {
         return Ok(());
     }
     let is_enforcing =
         std::fs::read("/sys/fs/selinux/enforce").is_ok_and(|mode| mode.starts_with(b"1"));
+    let stderr = String::from_utf8_lossy(&done.stderr);
     let cause = if is_enforcing {
-        "SELinux lets no service run a program in a home directory".to_owned()
+        "SELinux lets no service run a program in a home directory"
     } else {
-        String::from_utf8_lossy(&done.stderr)
-            .lines()
-            .next()
-            .unwrap_or_default()
-            .trim_end_matches('.')
-            .to_owned()
+        stderr.lines().next().unwrap_or_default().trim_end_matches('.')
     };
     bail!(
         "systemd cannot run {} ({cause}). Install the package or the tarball, and repeat the command with that program",

@@ -12,6 +12,7 @@ use rustix::process::geteuid;
 use sha1::{Digest, Sha1};
 
 use crate::client::units::{self, DROP_IN, SYSTEM_UNITS, SystemdUnit};
+use crate::tools::setup::has_database;
 
 const PACKAGE_PROGRAM: &str = "/usr/bin/packmaster";
 const TARBALL_PROGRAM: &str = "/usr/local/bin/packmaster";
@@ -69,9 +70,7 @@ pub(in crate::tools::setup) fn packaged_directory(
 ) -> Option<PathBuf> {
     let (_, drop_in) = packaged_drop_in(role)?;
     let home = EnrolmentDirectory::new(&Path::new("/var/lib").join(packaged_name(role))).ok()?;
-    let has_data =
-        home.path().join(packmaster_core::storage::task::CURRENT).symlink_metadata().is_ok();
-    let is_unused = !drop_in.exists() && !home.has_note() && !has_data;
+    let is_unused = !drop_in.exists() && !home.has_note() && !has_database(home.path());
     (is_unused || is_own(&home)).then(|| home.path().to_owned())
 }
 

@@ -75,7 +75,6 @@ pub(super) struct SystemdUnitSpec {
     pub outputs: BTreeSet<PathBuf>,
     role: Role,
     clients: Vec<DurusAddress>,
-    /// The TCP addresses that the service listens on.
     ports: Vec<String>,
     readable: BTreeSet<PathBuf>,
     writable: BTreeSet<PathBuf>,
@@ -104,15 +103,11 @@ impl SystemdUnitSpec {
         };
         plan.readable.insert(plan.program.clone());
         let configuration = std::fs::read_to_string(home.configuration())?;
-        add_named_paths(
-            &toml::Value::Table(configuration.parse().unwrap_or_default()),
-            home.path(),
-            &mut plan.readable,
-        );
-        if plan.role == Role::Proxy {
-            plan.add_proxy(&home)?
-        } else {
-            plan.add_node(&home)?
+        let configuration = toml::Value::Table(configuration.parse().unwrap_or_default());
+        add_named_paths(&configuration, home.path(), &mut plan.readable);
+        match plan.role {
+            Role::Proxy => plan.add_proxy(&home)?,
+            _ => plan.add_node(&home)?,
         }
         Ok(plan)
     }
@@ -148,9 +143,8 @@ impl SystemdUnitSpec {
     }
 
     fn add_parent_of(&mut self, file: Option<&Path>) {
-        self.outputs.extend(
-            file.and_then(Path::parent).filter(|parent| parent.is_absolute()).map(Path::to_owned),
-        );
+        let parent = file.and_then(Path::parent).filter(|parent| parent.is_absolute());
+        self.outputs.extend(parent.map(Path::to_owned));
     }
 
     fn add_clients(
@@ -245,18 +239,13 @@ impl SystemdUnitSpec {
         );
         let uses =
             |tops: &[&str]| paths.iter().any(|path| tops.iter().any(|top| path.starts_with(top)));
-        writeln!(
-            text,
-            "ProtectHome={}",
-            if uses(&["/home", "/root", "/run/user"]) { "read-only" } else { "yes" }
-        )?;
+        let home = if uses(&["/home", "/root", "/run/user"]) { "read-only" } else { "yes" };
+        writeln!(text, "ProtectHome={home}")?;
         writeln!(text, "PrivateTmp={}", if uses(&["/tmp", "/var/tmp"]) { "no" } else { "yes" })?;
         writeln!(text, "ProcSubset={}", if self.watches_file { "all" } else { "pid" })?;
-        for path in self
-            .outputs
-            .iter()
-            .filter(|path| path.starts_with("/run") || path.starts_with("/var/run"))
-        {
+        let is_volatile =
+            |path: &&PathBuf| path.starts_with("/run") || path.starts_with("/var/run");
+        for path in self.outputs.iter().filter(is_volatile) {
             // A reboot removes the directory. RuntimeDirectory= would take over one that belongs to another service.
             let path = plain(path)?;
             writeln!(
@@ -267,10 +256,8 @@ impl SystemdUnitSpec {
         for path in self.writable.union(&self.outputs) {
             writeln!(text, "ReadWritePaths=\"-{}\"", plain(path)?)?;
         }
-        let has_low_port = self
-            .ports
-            .iter()
-            .any(|address| host_and_port(address).is_some_and(|(_, port)| port < 1024));
+        let mut ports = self.ports.iter().filter_map(|address| host_and_port(address));
+        let has_low_port = ports.any(|(_, port)| port < 1024);
         let needs = [
             (self.changes_owner, "CAP_CHOWN CAP_FOWNER"),
             (has_low_port, "CAP_NET_BIND_SERVICE"),
@@ -324,11 +311,10 @@ pub(super) fn socket_drop_in(unit: &SystemdUnit) -> Option<PathBuf> {
 
 /// The directory that must be writable for `archive.url`, if any: the archive's own, or its nearest existing ancestor.
 fn archive_directory(home: &EnrolmentDirectory) -> Option<PathBuf> {
-    let url = match here::running_in(home)
-        .map(|node| node.client.read::<ConfigListing>(Verb::ConfigShow(ConfigShow {})))
-    {
-        Some(Ok(shown)) => {
-            shown.settings.into_iter().find(|setting| setting.name == ARCHIVE_URL)?.value
+    let request = Verb::ConfigShow(ConfigShow {});
+    let url = match here::running_in(home).map(|node| node.client.read::<ConfigListing>(request)) {
+        Some(Ok(listing)) => {
+            listing.settings.into_iter().find(|row| row.name == ARCHIVE_URL)?.value
         }
         _ => {
             known_state(&PosixDisk::read_only(home.path())).ok()??.setting(ARCHIVE_URL)?.to_owned()
@@ -344,9 +330,8 @@ fn archive_directory(home: &EnrolmentDirectory) -> Option<PathBuf> {
 
 /// A path with its specifiers escaped (systemd.unit(5)).
 fn plain(path: &Path) -> Result<String> {
-    let text = path
-        .to_str()
-        .filter(|text| !text.contains(|c: char| c.is_control() || "\"'`\\$".contains(c)));
+    let is_special = |c: char| c.is_control() || "\"'`\\$".contains(c);
+    let text = path.to_str().filter(|text| !text.contains(is_special));
     let why = || {
         format!(
             "a systemd unit cannot use the path {path:?}: choose a path without quotes, $ and backslashes"

@@ -45,54 +45,41 @@ pub(super) fn present_user(home: &EnrolmentDirectory) -> Result<ServiceUser> {
 }
 
 fn run(program: &str, arguments: &[&str]) -> Result<()> {
-    let done = Command::new(program)
-        .args(arguments)
-        .output()
-        .with_context(|| format!("cannot run {program}"))?;
-    ensure!(
-        done.status.success(),
-        "{program} has failed: {}",
-        String::from_utf8_lossy(&done.stderr).trim()
-    );
+    let output = Command::new(program).args(arguments).output();
+    let output = output.with_context(|| format!("cannot run {program}"))?;
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{program} has failed: {}", stderr.trim());
     Ok(())
 }
 
 /// Creates the users and directories of the packaged units. The tarball has no script that would have done that.
 pub(super) fn create_packaged_users() -> Result<()> {
-    if [Role::Node, Role::Proxy]
-        .into_iter()
-        .all(|role| Account::named(packaged_name(role)).is_some())
-    {
+    let has_user = |role| Account::named(packaged_name(role)).is_some();
+    if has_user(Role::Node) && has_user(Role::Proxy) {
         return Ok(());
     }
     run("systemd-sysusers", &["packmaster.conf"])?;
     run("systemd-tmpfiles", &["--create", "packmaster.conf"])
 }
 
-/// Whether the shell script succeeds for this user. Its arguments begin with `$0`.
-fn succeeds_as<'a>(
-    account: &Account,
-    script: &str,
-    paths: impl IntoIterator<Item = &'a Path>,
-) -> bool {
+/// Whether the shell script succeeds for this user. The script gets `path` as `$0`.
+fn succeeds_as(account: &Account, script: &str, path: &Path) -> bool {
     let mut trial = Command::new("/bin/sh");
-    trial.args(["-c", script]).args(paths).uid(account.uid).gid(account.gid).current_dir("/");
+    trial.args(["-c", script]).arg(path).uid(account.uid).gid(account.gid).current_dir("/");
     trial.stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok_and(|status| status.success())
 }
 
 fn can_run_program(account: &Account, plan: &SystemdUnitSpec) -> bool {
-    succeeds_as(account, r#""$0" --version"#, [plan.program.as_path()])
+    succeeds_as(account, r#""$0" --version"#, &plan.program)
 }
 
 fn can_reach_directory(account: &Account, plan: &SystemdUnitSpec) -> bool {
-    succeeds_as(account, r#"[ -e "$0" ]"#, [plan.unit.home.path()])
+    succeeds_as(account, r#"[ -e "$0" ]"#, plan.unit.home.path())
 }
 
 /// A missing directory in /run is created for the user.
 fn can_write_outputs(account: &Account, plan: &SystemdUnitSpec) -> bool {
-    plan.outputs
-        .iter()
-        .all(|place| succeeds_as(account, r#"[ ! -e "$0" ] || [ -w "$0" ]"#, [place.as_path()]))
+    plan.outputs.iter().all(|place| succeeds_as(account, r#"[ ! -e "$0" ] || [ -w "$0" ]"#, place))
 }
 
 /// Chooses the user for a directory that root owns: the package's user, or else the owner of the imported file, who ran
@@ -107,10 +94,8 @@ pub(super) fn new_user(plan: &SystemdUnitSpec) -> Result<ServiceUser> {
     } else {
         None
     };
-    let of_file = home
-        .note()?
-        .original
-        .and_then(|original| Account::with_uid(owner_of(&original.path).ok()?.uid));
+    let original = home.note()?.original;
+    let of_file = original.and_then(|file| Account::with_uid(owner_of(&file.path).ok()?.uid));
     let of_sudo =
         std::env::var("SUDO_UID").ok().and_then(|uid| Account::with_uid(uid.parse().ok()?));
     let accounts = Vec::from_iter(

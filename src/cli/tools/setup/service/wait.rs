@@ -53,10 +53,12 @@ pub(super) fn until_ready(unit: &SystemdUnit, needs_cluster: bool) -> Result<()>
         {
             break format!("has stopped: {}", reason(unit, &state));
         }
-        let Some(stage) = stage(unit, &state).filter(|_| needs_cluster || !state.has_started)
-        else {
-            spinner.finish_and_clear();
-            return Ok(());
+        let stage = match stage(unit, &state) {
+            Some(stage) if needs_cluster || !state.has_started => stage,
+            _ => {
+                spinner.finish_and_clear();
+                return Ok(());
+            }
         };
         if stage != last {
             spinner.set_message(printable(&stage));
@@ -84,8 +86,6 @@ fn reason(unit: &SystemdUnit, state: &UnitState) -> String {
     let option = if unit.user.is_some() { "--user-unit" } else { "--unit" };
     let mut journal = std::process::Command::new("journalctl");
     let printed = journal.args([option, &unit.name, "--output=cat", "--lines=5"]).output();
-    let text = printed
-        .map(|printed| String::from_utf8_lossy(&printed.stdout).into_owned())
-        .unwrap_or_default();
-    Vec::from_iter(text.lines()).join("; ")
+    let stdout = printed.map(|printed| printed.stdout).unwrap_or_default();
+    Vec::from_iter(String::from_utf8_lossy(&stdout).lines()).join("; ")
 }

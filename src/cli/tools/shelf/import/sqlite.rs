@@ -86,11 +86,8 @@ fn version(path: &Path) -> Result<SqliteFileFingerprint> {
     let mut header = [0; HEADER_LEN];
     file.read_exact(&mut header).context("it is not an SQLite database")?;
     let meta = fs::metadata(path)?;
-    Ok(SqliteFileFingerprint {
-        header,
-        inode: meta.ino(),
-        modified: (meta.mtime(), meta.mtime_nsec()),
-    })
+    let modified = (meta.mtime(), meta.mtime_nsec());
+    Ok(SqliteFileFingerprint { header, inode: meta.ino(), modified })
 }
 
 fn journal(path: &Path) -> PathBuf {
@@ -134,10 +131,8 @@ fn read_objects(
         // Python 2 stored text where Python 3 stores bytes.
         let bytes = |column| row.get_ref(column)?.as_bytes_or_null().map_err(rusqlite::Error::from);
         let oid = row.get::<_, i64>(0)? as u64;
-        let data = bytes(1)?;
-        let refs = bytes(2)?;
-        let data = data.unwrap_or_default();
-        let refs = refs.unwrap_or_default();
+        let data = bytes(1)?.unwrap_or_default();
+        let refs = bytes(2)?.unwrap_or_default();
         record.clear();
         record.extend_from_slice(&oid.to_be_bytes());
         record.extend_from_slice(&u32::try_from(data.len())?.to_be_bytes());
