@@ -35,10 +35,8 @@ pub(crate) fn reachable() -> Option<IpAddr> {
             let v6 = || {
                 address.as_sockaddr_in6().map(|v6| v6.ip()).filter(|ip| !ip.is_unicast_link_local())
             };
-            address
-                .as_sockaddr_in()
-                .map(|v4| IpAddr::from(v4.ip()))
-                .or_else(|| v6().map(IpAddr::from))
+            let v4 = address.as_sockaddr_in().map(|v4| IpAddr::from(v4.ip()));
+            v4.or_else(|| v6().map(IpAddr::from))
         });
         all.filter(|ip| !ip.is_loopback()).min_by_key(IpAddr::is_ipv6)
     })

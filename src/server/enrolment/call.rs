@@ -67,7 +67,8 @@ pub(crate) fn call(
     send(address, tls, None, &Request { kind: Some(request) }, ANSWER_WITHIN)
 }
 
-/// Like `call`, for a request between nodes. If `name` is given, nothing is sent to a node with another name.
+/// Like `call_enrolment_endpoint`, for a request between nodes. If `name` is given, nothing is sent to a node with
+/// another name.
 pub(crate) fn call_node(
     address: &str,
     tls: &Arc<ClientConfig>,
@@ -139,8 +140,9 @@ fn handshake(
     while connection.is_handshaking() {
         connection.complete_io(&mut socket)?;
     }
-    let shown = connection.peer_certificates().and_then(|chain| Identity::of(chain.first()?).ok());
-    if let Some(name) = name.filter(|name| shown.is_none_or(|shown| shown.name != *name)) {
+    let identity =
+        connection.peer_certificates().and_then(|chain| Identity::of(chain.first()?).ok());
+    if let Some(name) = name.filter(|name| identity.is_none_or(|identity| identity.name != *name)) {
         return Err(io::Error::other(format!("the node at that address is not {name}")));
     }
     if connection.alpn_protocol() != Some(PROTOCOL) {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 const PREFIX: &str = "packmaster-node/";
 /// Longest cluster or node name within a socket's name, so that the whole name fits into a socket address.
-const NAME_MAX: usize = 38;
+const NAME_PART_CHARS_MAX: usize = 38;
 
 /// A node that runs on this host.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -17,7 +17,10 @@ pub struct LocalNode {
 
 /// The abstract socket name for this process, without the leading @.
 pub(crate) fn name(cluster: &str, node: &str) -> String {
-    format!("{PREFIX}{cluster:.NAME_MAX$}/{node:.NAME_MAX$}/{}", std::process::id())
+    format!(
+        "{PREFIX}{cluster:.NAME_PART_CHARS_MAX$}/{node:.NAME_PART_CHARS_MAX$}/{}",
+        std::process::id()
+    )
 }
 
 pub fn all() -> BTreeSet<LocalNode> {

@@ -85,11 +85,8 @@ impl EnrolmentDirectory {
 
     /// Whether both are the same directory, even if one of the paths leads through a link.
     pub fn is_same(&self, other: &EnrolmentDirectory) -> bool {
-        self.0 == other.0
-            || self
-                .0
-                .canonicalize()
-                .is_ok_and(|own| other.0.canonicalize().is_ok_and(|other| own == other))
+        let real_paths = || self.0.canonicalize().ok().zip(other.0.canonicalize().ok());
+        self.0 == other.0 || real_paths().is_some_and(|(own, other)| own == other)
     }
 
     pub fn tls(&self) -> PathBuf {
@@ -118,29 +115,17 @@ impl EnrolmentDirectory {
     /// advise a new beginning.
     pub fn check_access(&self) -> Result<()> {
         let PemFilePaths { ca, cert, key } = self.files();
-        let paths = [
-            self.0.clone(),
-            self.configuration(),
-            self.tls(),
-            self.tls().join(NOTE),
-            ca,
-            cert,
-            key,
-        ];
-        match paths.iter().find(|path| is_denied(path)) {
-            Some(path) => {
-                sudo::note_needs_owner_of(&self.0);
-                let owner = self.0.metadata().map(|directory| directory.uid());
-                let advice =
-                    if owner.is_ok_and(|owner| owner == rustix::process::geteuid().as_raw()) {
-                        "Correct its owner and its mode with chown and chmod".to_owned()
-                    } else {
-                        format!("Run this command as the owner of {}", self.0.display())
-                    };
-                refuse(format!("cannot read {}: permission denied. {advice}", path.display()))
-            }
-            None => Ok(()),
-        }
+        let note = self.tls().join(NOTE);
+        let paths = [self.0.clone(), self.configuration(), self.tls(), note, ca, cert, key];
+        let Some(path) = paths.iter().find(|path| is_denied(path)) else { return Ok(()) };
+        sudo::note_needs_owner_of(&self.0);
+        let user = rustix::process::geteuid().as_raw();
+        let advice = if self.0.metadata().is_ok_and(|directory| directory.uid() == user) {
+            "Correct its owner and its mode with chown and chmod".to_owned()
+        } else {
+            format!("Run this command as the owner of {}", self.0.display())
+        };
+        refuse(format!("cannot read {}: permission denied. {advice}", path.display()))
     }
 
     fn removal_marker(&self) -> PathBuf {
@@ -165,7 +150,6 @@ impl EnrolmentDirectory {
         })
     }
 
-    /// The role in this home's certificate.
     pub fn role(&self) -> Option<Role> {
         Some(self.identity().ok()?.role)
     }
@@ -226,7 +210,6 @@ impl EnrolmentDirectory {
         RawTls { mode: None, ca: Some(ca), cert: Some(cert), key: Some(key) }
     }
 
-    /// The configuration of a node.
     pub fn read_node(&self) -> Result<RawConfig> {
         let path = self.configuration();
         Ok(RawConfig::parse(&file::read(&path)?, &path.display().to_string(), &[])?)
@@ -247,10 +230,8 @@ impl EnrolmentDirectory {
     pub fn exec(&self, command: &str, more: &[String]) -> EnrolmentError {
         let program = std::env::current_exe().unwrap_or_else(|_| "packmaster".into());
         let mut run = Command::new(&program);
-        run.args([command, "--config"])
-            .arg(self.configuration())
-            .args(more)
-            .env_remove(super::token::VARIABLE);
+        run.args([command, "--config"]).arg(self.configuration()).args(more);
+        run.env_remove(super::token::VARIABLE);
         failed(&program, run.exec())
     }
 

@@ -46,7 +46,8 @@ pub struct NewInvitation {
 /// Issues invitations and certificates. Each process has one, behind a lock.
 pub struct Issuer {
     home: EnrolmentDirectory,
-    /// The time since which all members trust the new CA. `certified` is the same for having certificates from it.
+    /// The time since which all members trust the new CA. `all_recertified_since` is the same for having certificates
+    /// from it.
     trusted: Option<Instant>,
     certified: Option<Instant>,
 }
@@ -88,7 +89,6 @@ pub(crate) fn free_name(
     (1..).find_map(|nth| free(free(format!("{prefix}{nth}"))? + suffix)).unwrap_or_default()
 }
 
-/// The member that this certificate names.
 pub(crate) fn member_of<'a>(
     status: &'a Status,
     issued: &CertificateFields,
@@ -97,7 +97,7 @@ pub(crate) fn member_of<'a>(
         let certified = node.certificate.as_ref().and_then(|certificate| certificate.name.as_ref());
         once(&node.name).chain(certified).any(|name| *name == issued.identity.name)
     };
-    status.nodes.iter().find(is_named).filter(|_| issued.identity.role == Role::Node)
+    if issued.identity.role == Role::Node { status.nodes.iter().find(is_named) } else { None }
 }
 
 impl Issuer {
@@ -131,12 +131,10 @@ impl Issuer {
         }
     }
 
-    /// The CA key as PEM.
     pub(crate) fn key(&self) -> Result<String> {
         Ok(self.open()?.0.key())
     }
 
-    /// Stores the CA key that was received from another member.
     pub(crate) fn store_key(&self, key: &str) -> Result<()> {
         let stored = if self.has_key() { Ok(()) } else { self.install_key(key) };
         // No key may stay where the status does not show it.
@@ -163,7 +161,7 @@ impl Issuer {
         with_suffix(&self.home.authority(), ".new")
     }
 
-    /// Completes a `store_key` that the end of the process has interrupted, or removes what that has left.
+    /// Completes a `store_received_ca_key` that the end of the process has interrupted, or removes what that has left.
     pub(crate) fn resume_storing_key(&self) -> Result<()> {
         if !self.incoming().exists() {
             return Ok(());
@@ -193,11 +191,9 @@ impl Issuer {
     /// whether it was renewed, which needs the CA key.
     pub(crate) fn renew_own(&self) -> Result<bool> {
         let files = self.home.files();
-        let (Ok(own), Ok((authority, bundle))) =
-            (CertificateFields::read(&files.cert), self.open())
-        else {
-            return Ok(false);
-        };
+        let own = CertificateFields::read(&files.cert);
+        let Ok((authority, bundle)) = self.open() else { return Ok(false) };
+        let Ok(own) = own else { return Ok(false) };
         if own.is_valid_now() || bundle.has_revoked(&own) {
             return Ok(false);
         }
@@ -332,20 +328,17 @@ impl Issuer {
         caller: &CertificateFields,
     ) -> Result<Option<(entry::Role, String)>> {
         let key = Some(hash(&caller.public_key));
-        match EnrolmentLedger::read(&self.home)?
-            .invitations
-            .iter()
-            .rfind(|used| used.key == key && used.name == caller.identity.name)
-        {
-            None => refuse("this node has no invitation for this certificate"),
-            Some(used) => Ok(entry::Role::try_from(used.role)
-                .ok()
-                .filter(|_| !used.is_admitted)
-                .map(|role| (role, used.asked_by.clone()))),
+        let ledger = EnrolmentLedger::read(&self.home)?;
+        let is_callers = |used: &&Invitation| used.key == key && used.name == caller.identity.name;
+        let Some(used) = ledger.invitations.iter().rfind(is_callers) else {
+            return refuse("this node has no invitation for this certificate");
+        };
+        match entry::Role::try_from(used.role) {
+            Ok(role) if !used.is_admitted => Ok(Some((role, used.asked_by.clone()))),
+            _ => Ok(None),
         }
     }
 
-    /// Records that the caller has become a member.
     pub(crate) fn on_admitted(&self, caller: &CertificateFields, status: &Status) -> Result<()> {
         self.with_ledger(|ledger| {
             ledger.on_admitted(status, &caller.identity.name, &caller.serial);
@@ -420,20 +413,18 @@ impl Issuer {
         authority.store_names(&ledger.issued)?;
         authority.revoke_all(&Vec::from_iter(ledger.revoked.iter().cloned()))?;
         let fingerprint = HEXLOWER.encode(&bundle.newest().fingerprint);
-        let ours = status
-            .authority
-            .as_ref()
-            .filter(|told| bundle.has_older() && told.fingerprint == fingerprint);
-        let since = |before: Option<Instant>, is_done: &dyn Fn(&AuthorityStatus) -> bool| {
-            ours.filter(|told| is_done(told)).map(|_| before.unwrap_or_else(Instant::now))
-        };
+        let is_our_change =
+            |ca: &&AuthorityStatus| bundle.has_older() && ca.fingerprint == fingerprint;
+        let change = status.authority.as_ref().filter(is_our_change);
         let is_left = |name: &String| ledger.left_behind.contains(name);
         // The old CA may be the only reason why a revoked member is still accepted.
         let is_revoked =
             |name: &String| status.node(name).is_some_and(|node| ledger.has_revoked(node));
         let is_awaited = |name: &String| !is_left(name) && !is_revoked(name);
-        self.trusted = since(self.trusted, &|told| !told.not_trusting.iter().any(is_awaited));
-        self.certified = since(self.certified, &|told| told.not_certified.iter().all(is_revoked));
+        let is_trusted = change.is_some_and(|ca| !ca.not_trusting.iter().any(is_awaited));
+        let is_certified = change.is_some_and(|ca| ca.not_certified.iter().all(is_revoked));
+        self.trusted = is_trusted.then(|| self.trusted.unwrap_or_else(Instant::now));
+        self.certified = is_certified.then(|| self.certified.unwrap_or_else(Instant::now));
         if self.certified.is_some_and(|since| since.elapsed() >= STEP) {
             bundle.without_older().write(&self.home.tls())?;
         }
@@ -473,8 +464,9 @@ impl Issuer {
             !own.is_valid_now() || !node.answering || has_expired(node) || ledger.has_revoked(node)
         };
         let left = BTreeSet::from_iter(others().filter(is_left).map(|node| node.name.clone()));
-        if let Some(told) = status.authority.as_ref().filter(|told| !told.changing)
-            && let Some(name) = told.not_trusting.iter().find(|name| !left.contains(*name))
+        if let Some(authority) = &status.authority
+            && !authority.changing
+            && let Some(name) = authority.not_trusting.iter().find(|name| !left.contains(*name))
         {
             return refuse(format!(
                 "{name} was configured by hand, and would be locked out: see \"Change the authority\" in \

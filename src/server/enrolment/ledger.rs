@@ -18,7 +18,6 @@ use crate::security::entry::sha256;
 use crate::system::{lock, wall_us};
 
 const FILE: &str = "ledger.json";
-/// Greatest number of invitations that may be open at a time.
 pub(super) const OPEN_MAX: usize = 256;
 /// For this long after its expiry, an invitation is still listed, and a refusal still gives the true reason.
 const KEPT_S: u64 = 7 * 86_400;
@@ -108,6 +107,13 @@ pub struct InvitationRow {
     /// The time of expiry, in RFC 3339 format.
     pub expires: Option<String>,
     pub asked_by: String,
+}
+
+impl InvitationRow {
+    /// Whether the invitation is open or was used, so that its name must not be given out again.
+    pub(crate) fn reserves_name(&self) -> bool {
+        matches!(&self.state[..], "open" | "used")
+    }
 }
 
 pub(crate) fn now_s() -> u64 {
@@ -207,9 +213,14 @@ impl EnrolmentLedger {
 
     /// Withdraws the open invitations with this name. Returns whether there was one.
     pub fn withdraw(&mut self, name: &str, now_s: u64) -> bool {
-        let open =
-            self.invitations.iter_mut().filter(|open| open.name == name && open.is_open(now_s));
-        open.map(|open| open.is_withdrawn = true).count() > 0
+        let mut was_open = false;
+        for invitation in &mut self.invitations {
+            if invitation.name == name && invitation.is_open(now_s) {
+                invitation.is_withdrawn = true;
+                was_open = true;
+            }
+        }
+        was_open
     }
 
     /// Revokes all certificates and open invitations with this name. Returns whether there was one.
@@ -286,10 +297,8 @@ impl EnrolmentLedger {
                 ));
             }
             None if !invitation.is_open(now_s) => {
-                return refuse(format!(
-                    "this token expired at {}: {REMEDY}",
-                    invitation.expires().unwrap_or_default()
-                ));
+                let expiry = invitation.expires().unwrap_or_default();
+                return refuse(format!("this token expired at {expiry}: {REMEDY}"));
             }
             _ => invitation.key = Some(key),
         }

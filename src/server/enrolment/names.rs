@@ -41,7 +41,6 @@ impl EnrolmentLedger {
         self.invitations.iter().any(is_rival) || (must_be_new && self.names.contains(&own.name))
     }
 
-    /// Takes back an invitation whose token was not handed out.
     pub fn cancel(&mut self, secret: &str) {
         for own in self.invitations.iter_mut().filter(|own| own.secret == secret) {
             own.is_withdrawn = true;

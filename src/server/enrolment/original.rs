@@ -23,11 +23,8 @@ impl ImportedFileStamp {
     /// The present state of the file; None if it does not exist.
     pub fn of(path: &Path) -> Option<ImportedFileStamp> {
         let file = path.metadata().ok()?;
-        Some(ImportedFileStamp {
-            path: path.to_owned(),
-            len: file.len(),
-            modified: (file.mtime(), file.mtime_nsec()),
-        })
+        let modified = (file.mtime(), file.mtime_nsec());
+        Some(ImportedFileStamp { path: path.to_owned(), len: file.len(), modified })
     }
 
     /// For a file that was missing, and so was not imported.

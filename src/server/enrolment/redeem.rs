@@ -60,11 +60,8 @@ pub fn redeem(home: &EnrolmentDirectory, token: &Token) -> Result<()> {
     let files = home.files();
     let key = PemFilePaths::of_directory(&pending).key;
     bundle.write(&home.tls())?;
-    replace(
-        &files.key,
-        &std::fs::read_to_string(&key).map_err(|source| failed(&key, source))?,
-        0o600,
-    )?;
+    let key_pem = std::fs::read_to_string(&key).map_err(|source| failed(&key, source))?;
+    replace(&files.key, &key_pem, 0o600)?;
     replace(&files.cert, &reply.certificate, 0o644)?;
     files.load()?;
     home.change_note(|note| {
@@ -131,7 +128,7 @@ fn ask(token: &Token, redeem: Redeem) -> Result<(Reply, IpAddr)> {
     let tls = entry::invited(&token.authority, &token.cluster, &token.issuer)
         .or_else(|error| refuse(error.to_string()))?;
     let mut began = Instant::now();
-    let mut has_told = false;
+    let mut has_printed = false;
     for address in token.addresses.iter().cycle() {
         let answer = call(address, &tls, Kind::Redeem(redeem.clone()));
         // A node with a large file takes minutes to start.
@@ -146,7 +143,8 @@ fn ask(token: &Token, redeem: Redeem) -> Result<(Reply, IpAddr)> {
                     token.issuer
                 )));
             }
-            Err(EnrolmentError::NotNow(why)) if !std::mem::replace(&mut has_told, true) => {
+            Err(EnrolmentError::NotNow(why)) if !has_printed => {
+                has_printed = true;
                 errln!(
                     "waiting for {} ({why}). Check that the node is running, and that no firewall blocks this port",
                     token.issuer

@@ -40,7 +40,6 @@ pub(crate) fn take(home: &EnrolmentDirectory, reply: &Reply) -> Result<bool> {
     Ok(!reply.certificate.is_empty())
 }
 
-/// Asks the node at this address for a refresh.
 pub(crate) fn ask(home: &EnrolmentDirectory, address: &str) -> CallResult<Reply> {
     let tls = entry::certified(&home.files().load()?);
     let lists =
@@ -130,7 +129,8 @@ pub(crate) fn keep(home: &EnrolmentDirectory, keys: &ReloadableTlsCredentials, l
     }
 }
 
-/// Like `refresh`, but also renews a certificate that has expired, which the nodes refuse in a handshake.
+/// Like `refresh_from_any_member`, but also renews a certificate that has expired, which the nodes refuse in a
+/// handshake.
 fn refresh_proxy(home: &EnrolmentDirectory, keys: &LoadedTlsCredentials) -> CallResult<bool> {
     if CertificateFields::read(&home.files().cert)?.is_valid_now() {
         return refresh(home, |address| ask(home, address));
@@ -156,7 +156,9 @@ pub(crate) struct FailureChangeLogger(Option<String>);
 impl FailureChangeLogger {
     pub fn tell(&mut self, result: Result<()>, log: &Logger) {
         let why = result.err().map(|error| error.to_string());
-        if let Some(why) = why.as_ref().filter(|_| why != self.0) {
+        if why != self.0
+            && let Some(why) = &why
+        {
             warn!(log, "certificates cannot be renewed or revoked at present"; "why" => why);
         }
         self.0 = why;

@@ -97,7 +97,6 @@ pub fn role_name(role: Role) -> String {
     role.as_str_name().to_lowercase()
 }
 
-/// The role in the certificate.
 pub fn certified_role(role: Role) -> security::Role {
     match role {
         Role::Voter | Role::Learner | Role::Witness => security::Role::Node,
