@@ -23,7 +23,6 @@ pub enum ActivationError {
     NotListening { number: usize },
 }
 
-/// A passed socket.
 pub enum SystemdListener {
     Tcp(TcpListener),
     Unix(UnixListener),

@@ -21,7 +21,6 @@ pub enum PortKind {
 impl PortKind {
     const ALL: [PortKind; 3] = [PortKind::Durus, PortKind::Peer, PortKind::Http];
 
-    /// Its key in `[listen.allow]`.
     fn name(self) -> &'static str {
         match self {
             PortKind::Durus => "durus",

@@ -23,14 +23,14 @@ use crate::config::{DurusAddress, UnixSocketPermissions, host_and_port};
 /// Why a listening socket cannot be opened. `key` is its key in the configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum BindError {
-    #[error("cannot listen on {name} ({key}): {source}{}", remedy(.name, source))]
+    #[error("cannot listen on {name} ({key}): {source}{}", bind_error_advice(.name, source))]
     Socket { key: &'static str, name: String, source: io::Error },
     #[error("cannot listen on {name} ({key}): {source}")]
     Unix { key: &'static str, name: String, source: UnixError },
 }
 
 /// The end of an error message: what to do.
-fn remedy(name: &str, error: &io::Error) -> String {
+fn bind_error_advice(name: &str, error: &io::Error) -> String {
     let port = host_and_port(name).map_or(0, |(_, port)| port);
     match error.kind() {
         ErrorKind::AddrInUse if port > 0 => {
@@ -60,7 +60,6 @@ pub struct BoundDurusListener {
     _file: Option<SocketFile>,
 }
 
-/// A listening socket.
 enum ListeningSocket {
     Tcp(TcpListener),
     Unix(UnixListener),
@@ -82,18 +81,17 @@ pub fn check_local(key: &'static str, address: &str) -> Result<(), BindError> {
     bind_any_port().map_err(|source| BindError::Socket { key, name: address.to_string(), source })
 }
 
-/// Binds an address for Durus clients.
 pub async fn durus(
     key: &'static str,
     address: &DurusAddress,
-    as_: &UnixSocketPermissions,
+    permissions: &UnixSocketPermissions,
 ) -> Result<BoundDurusListener, BindError> {
     let name = address.to_string();
     let failed = |source| BindError::Socket { key, name: address.to_string(), source };
     let (socket, file) = match address {
         DurusAddress::Tcp(address) => (ListeningSocket::Tcp(tcp(key, address).await?), None),
         DurusAddress::Path(path) => {
-            let (listener, file) = unix_socket::listen(path, as_)
+            let (listener, file) = unix_socket::listen(path, permissions)
                 .map_err(|source| BindError::Unix { key, name: name.clone(), source })?;
             (ListeningSocket::Unix(unix(listener).map_err(failed)?), Some(file))
         }
@@ -116,10 +114,8 @@ pub fn passed(number: usize, passed: SystemdListener) -> Result<BoundDurusListen
             if let Ok(address) = listener.local_addr() {
                 name += &format!(" ({address})");
             }
-            listener
-                .set_nonblocking(true)
-                .and_then(|()| TcpListener::from_std(listener))
-                .map(ListeningSocket::Tcp)
+            let nonblocking = listener.set_nonblocking(true);
+            nonblocking.and_then(|()| TcpListener::from_std(listener)).map(ListeningSocket::Tcp)
         }
         SystemdListener::Unix(listener) => {
             if let Ok(address) = listener.local_addr() {
@@ -140,11 +136,8 @@ pub fn inherited(name: String, socket: OwnedFd) -> io::Result<BoundDurusListener
         rustix::net::AddressFamily::UNIX => ListeningSocket::Unix(unix(socket.into())?),
         _ => ListeningSocket::Tcp(TcpListener::from_std(socket.into())?),
     };
-    Ok(BoundDurusListener {
-        _file: name.starts_with('/').then(|| SocketFile(name.clone().into())),
-        name,
-        socket,
-    })
+    let file = name.starts_with('/').then(|| SocketFile(name.clone().into()));
+    Ok(BoundDurusListener { name, socket, _file: file })
 }
 
 impl AsFd for BoundDurusListener {

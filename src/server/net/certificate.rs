@@ -25,12 +25,11 @@ pub(crate) const POLL_EVERY: Duration = Duration::from_secs(2);
 /// Reloads this node's certificate when its files change, and warns before it expires.
 pub struct CertificateWatch {
     keys: Arc<ReloadableTlsCredentials>,
-    /// The stamp of the files when they were last read. `seen` is their stamp at the last poll.
+    /// The stamp of the files when they were last read. `stamp_at_last_poll` is their stamp at the last poll.
     read: CertFilesStamp,
     seen: CertFilesStamp,
     /// Why the present files are not in use; empty if they are.
     unused: String,
-    /// When the last warning about the certificate's expiry was logged.
     warned: Option<Instant>,
 }
 
@@ -54,8 +53,7 @@ impl CertificateWatch {
         // The configuration check at startup has already warned of the expiry.
         let warned = expires_soon(&keys).then(Instant::now);
         let seen = read.clone();
-        let unused = String::new();
-        Ok((keys.clone(), CertificateWatch { keys, read, seen, unused, warned }))
+        Ok((keys.clone(), CertificateWatch { keys, read, seen, unused: String::new(), warned }))
     }
 
     /// Logs the warnings about the certificate, for a process that has not checked its configuration as a node does.
@@ -68,16 +66,16 @@ impl CertificateWatch {
     pub async fn run(mut self, hung_up: Arc<Notify>, to_core: InputSender, log: Logger) {
         to_core.put(Input::Certificate(self.report()));
         loop {
-            let is_asked = tokio::select! {
+            let is_forced = tokio::select! {
                 () = sleep(POLL_EVERY) => false,
                 () = hung_up.notified() => true,
             };
             // A network file system may hang.
-            let looked = spawn_blocking(move || {
-                let found = self.look(is_asked);
+            let polled = spawn_blocking(move || {
+                let found = self.look(is_forced);
                 (self, found)
             });
-            let Ok((watch, found)) = looked.await else { return };
+            let Ok((watch, found)) = polled.await else { return };
             self = watch;
             let file = self.keys.files().cert.display().to_string();
             match found {
@@ -109,23 +107,23 @@ impl CertificateWatch {
         }
     }
 
-    fn look(&mut self, is_asked: bool) -> CertificateChange {
+    fn look(&mut self, is_forced: bool) -> CertificateChange {
         let now = CertFilesStamp::of(self.keys.files());
         let is_settled = now == self.seen;
         self.seen = now.clone();
         // Unusable files may become usable without a change: a certificate that is not valid yet.
         let is_due = is_settled && (now != self.read || !self.unused.is_empty());
-        if !is_asked && !is_due {
+        if !is_forced && !is_due {
             return CertificateChange::Nothing;
         }
         self.read = now;
         let unused = self.keys.reload().err().map(|error| error.to_string()).unwrap_or_default();
-        let is_known = !unused.is_empty() && unused == self.unused && !is_asked;
+        let is_known = !unused.is_empty() && unused == self.unused && !is_forced;
         self.unused = unused;
-        match self.unused.is_empty() {
-            true => CertificateChange::Used,
-            false if is_known => CertificateChange::Nothing,
-            false => CertificateChange::Unusable,
+        match &self.unused[..] {
+            "" => CertificateChange::Used,
+            _ if is_known => CertificateChange::Nothing,
+            _ => CertificateChange::Unusable,
         }
     }
 

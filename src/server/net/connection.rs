@@ -74,7 +74,6 @@ impl Connection {
         Ok(())
     }
 
-    /// Shuts down the sending side of the connection.
     pub fn close(&self) {
         // Only closing is left to do, and its result does not matter.
         let _ = rustix::net::shutdown(&self.stream, rustix::net::Shutdown::Write);

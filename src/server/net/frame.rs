@@ -13,7 +13,6 @@ use packmaster_proto::control::Lane;
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// Greatest length of a hello.
 pub const HELLO_BYTES_MAX: u32 = 4 << 10;
 /// Greatest length of a frame that may carry a client's commit, which is one message. Half of it is for the records,
 /// the rest for their framing and the list of objects that the client may have read.
@@ -37,7 +36,6 @@ pub enum FrameError {
     Malformed { what: &'static str, source: prost::DecodeError },
 }
 
-/// Greatest length of a frame on a lane.
 pub fn bytes_max(lane: Lane) -> u32 {
     match lane {
         // A registration contains the oids that all sessions of a node hold.
@@ -66,7 +64,6 @@ pub(crate) async fn send(
     to.flush().await
 }
 
-/// Decodes the message in a frame.
 pub fn decode<M: Message + Default>(what: &'static str, frame: Bytes) -> Result<M, FrameError> {
     M::decode(frame).map_err(|source| FrameError::Malformed { what, source })
 }

@@ -19,8 +19,8 @@ use crate::system::lock;
 
 /// Handshakes per second that run at normal priority: enough for all lanes of all members, twice.
 const ORDINARY_PER_S: u32 = 64;
-/// Handshakes that may wait for the thread. Far fewer than `strangers::PLACES`, so that they do not lose their places
-/// meanwhile.
+/// Handshakes that may wait for the thread. Far fewer than `strangers::SLOTS_PER_PORT`, so that they do not lose their
+/// places meanwhile.
 const WAITING_MAX: usize = 16;
 /// Nice value: the thread gets a tenth of the processor time of one with normal priority.
 const NICE: i32 = 10;

@@ -21,7 +21,6 @@ use std::time::Duration;
 
 use crate::security::SecurityError;
 
-/// Time limit for the first message of a connection.
 pub(crate) const HELLO_WITHIN: Duration = Duration::from_secs(5);
 /// Pause after a failed `accept`, which is most likely caused by a lack of file descriptors.
 pub const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -35,4 +34,8 @@ pub enum ServeError {
     Security(#[from] SecurityError),
     #[error("cannot start {what}: {source}")]
     Start { what: &'static str, source: io::Error },
+}
+
+pub(crate) fn no_thread(source: io::Error) -> ServeError {
+    ServeError::Start { what: "a thread", source }
 }

@@ -19,15 +19,13 @@ use super::sockets::tune;
 use crate::system::lock;
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
-/// Time before the next address is tried as well.
 const NEXT_AFTER: Duration = Duration::from_millis(250);
-/// Time before the second attempt of `PeerConnector::unless_refused`.
+/// Time before the second attempt of `PeerConnector::race_with_refusal_probe`.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(2);
 /// Longer than a resolver needs if its first servers do not answer (resolv.conf: 5 s for each, twice).
 const LOOK_UP_WITHIN: Duration = Duration::from_secs(30);
 /// The time limit for resolving a name if a working address is already known.
 const LOOK_UP_BESIDE: Duration = Duration::from_millis(200);
-/// Number of remembered addresses at which no packmaster node answers.
 const MUTE_MAX: usize = 8;
 
 /// Why an attempt to connect to a peer has failed.
@@ -86,7 +84,6 @@ pub struct PeerConnector {
 struct PeerConnectorState {
     /// A name look-up in progress. It may take longer than one attempt to connect waits for it.
     look_up: Option<LookUp>,
-    /// The address of the last connection.
     good: Option<SocketAddr>,
     /// Addresses that accepted a connection but sent no hello. They are tried last, the newest at the very end.
     mute: Vec<SocketAddr>,

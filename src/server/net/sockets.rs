@@ -14,7 +14,7 @@ const UNANSWERED: Duration = Duration::from_secs(5);
 /// The kernel probes an idle client's connection after this long. NAT gateways and load balancers forget a connection
 /// after a few silent minutes.
 const CLIENT_IDLE: Duration = Duration::from_secs(60);
-/// A client whose host answers none of this many probes, one every `CLIENT_IDLE`, is disconnected.
+/// A client whose host answers none of this many probes, one every `CLIENT_KEEPALIVE_INTERVAL`, is disconnected.
 const CLIENT_PROBES: u32 = 120;
 
 /// Options for a client's connection: data is sent without delay. An idle client is never disconnected, as with a stock
@@ -41,7 +41,6 @@ pub fn tune(stream: &TcpStream) -> io::Result<()> {
 /// The signal to stop. Dropping it gives the signal as well.
 pub struct ShutdownSender(watch::Sender<bool>);
 
-/// The receiving side of a `ShutdownSender`.
 #[derive(Clone)]
 pub struct ShutdownReceiver(watch::Receiver<bool>);
 
@@ -57,7 +56,6 @@ impl ShutdownSender {
 }
 
 impl ShutdownReceiver {
-    /// Returns when the signal is given.
     pub async fn seen(&self) {
         // An error means that the sender was dropped, which counts as the signal.
         let _ = self.0.clone().wait_for(|stop| *stop).await;

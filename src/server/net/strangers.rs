@@ -10,11 +10,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::sync::oneshot;
 
-/// Number of places on one port.
 pub const PLACES: usize = 128;
 
-/// The share of `PLACES` (connections of tools, HTTP readers and unfinished handshakes) that each port may use, in
-/// thousandths. It is process-wide, like the limit for open files.
+/// The share of `SLOTS_PER_PORT` (connections of tools, HTTP readers and unfinished handshakes) that each port may use,
+/// in thousandths. It is process-wide, like the limit for open files.
 static SHARE_PERMILLE: AtomicUsize = AtomicUsize::new(1000);
 
 /// Gives all ports fewer places, because the process may not open enough files.

@@ -30,11 +30,8 @@ pub fn open(
     let tls = Arc::new(PortTls::open(files, callers, cluster)?);
     let hangup = signal(SignalKind::hangup())
         .map_err(|source| ServeError::Start { what: "to listen for signals", source })?;
-    tokio::spawn(watch(
-        tls.clone(),
-        hangup,
-        log.new(o!("file" => files.cert.display().to_string())),
-    ));
+    let log = log.new(o!("file" => files.cert.display().to_string()));
+    tokio::spawn(watch(tls.clone(), hangup, log));
     Ok(Some(tls))
 }
 
@@ -67,12 +64,12 @@ async fn watch(tls: Arc<PortTls>, mut hangup: Signal, log: Logger) {
     // The configuration check has already warned about expiry at the start, so the next warning can wait a day.
     let mut warned = Instant::now();
     loop {
-        let is_asked = timeout(POLL_EVERY, hangup.recv()).await.is_ok();
+        let is_forced = timeout(POLL_EVERY, hangup.recv()).await.is_ok();
         // The files are read on a blocking thread, since a network file system may hang.
         let looking = tls.clone();
         let reading = tls.clone();
         let Ok(now) = spawn_blocking(move || looking.files().stamp()).await else { return };
-        if is_asked || now == seen && now != read {
+        if is_forced || now == seen && now != read {
             read = now.clone();
             match spawn_blocking(move || reading.reload()).await {
                 Ok(Ok(())) => info!(log, "a port has read its files for TLS again"),

@@ -47,10 +47,10 @@ impl Drop for SocketFile {
 /// Listens on `path`. Must be called before other threads create files, since the umask applies to the whole process.
 pub fn listen(
     path: &Path,
-    as_: &UnixSocketPermissions,
+    permissions: &UnixSocketPermissions,
 ) -> Result<(UnixListener, SocketFile), UnixError> {
-    let owner = as_.owner.as_deref().map(user).transpose()?;
-    let group = as_.group.as_deref().map(group).transpose()?;
+    let owner = permissions.owner.as_deref().map(user).transpose()?;
+    let group = permissions.group.as_deref().map(group).transpose()?;
     remove_stale(path)?;
     // No process may connect before owner and permissions are set.
     let usual = umask(Mode::from_raw_mode(0o777));
@@ -71,7 +71,7 @@ pub fn listen(
             )
         })?;
     }
-    let mode = 0o777 & !as_.umask.unwrap_or(usual.as_raw_mode());
+    let mode = 0o777 & !permissions.umask.unwrap_or(usual.as_raw_mode());
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))
         .map_err(|source| failed("set its permissions", "root", source))?;
     Ok((listener, file))

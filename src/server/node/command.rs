@@ -15,11 +15,10 @@ use packmaster_core::shelf::Shelf;
 use packmaster_core::storage::task::CURRENT;
 use packmaster_core::storage::{Disk, DiskError, synced};
 use packmaster_core::types::Generation;
-use packmaster_proto::control;
-use packmaster_proto::control::{OddityKind, RaftRecord};
+use packmaster_proto::control::{self, OddityKind, RaftRecord};
 use slog::{Logger, error, info, warn};
 use tokio::runtime::Runtime;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
 
 use self::core_setup::StartedNode;
@@ -27,17 +26,15 @@ pub(super) use self::core_setup::{FormationRule, begin};
 use super::admin::archiver;
 use super::admin::enrolment::{EnrolmentService, ask_for_admission, run_background};
 use super::admin::restore::RestoreHandler;
-use super::clients::limits;
-use super::clients::limits::LimitHitCounters;
-use super::datadir::identity;
-use super::datadir::identity::IdentityError;
+use super::clients::limits::{self, LimitHitCounters};
+use super::datadir::identity::{self, IdentityError};
 use super::datadir::prepare::{PrepareError, PreparedDataDirectory};
 use super::datadir::salvage::SalvageHandler;
 use super::disk_space::{MaybeDiskFullError, when_there_is_space};
 use super::peers::hello::OwnIdentity;
 use super::peers::join;
 use super::server::{
-    CoreInputChannel, NodeExitOutcome, NodeResources, mind_signals, runtime, serve,
+    CoreInputChannel, NodeExitOutcome, NodeResources, Pages, mind_signals, runtime, serve,
     stop_on_signals, stop_with_stdin,
 };
 use super::starting::StartupServer;
@@ -50,10 +47,11 @@ use crate::net::activation::{ActivationError, SystemdListener};
 use crate::net::admission::IpAllowlistFilter;
 use crate::net::certificate::CertificateWatch;
 use crate::net::sockets::{ShutdownReceiver, ShutdownSender};
-use crate::net::{ServeError, activation, bind};
+use crate::net::{ServeError, activation, bind, no_thread};
 use crate::node::recording::{RecordedCore, end_on_panic};
 use crate::runtime::first_process::Pid1StartupSignals;
 use crate::runtime::last_signals::StopSignalsBeforeExec;
+use crate::runtime::reactor::InputSender;
 use crate::runtime::run_loop::Clock;
 use crate::runtime::threads::RaftStore;
 use crate::runtime::{STOP_WITHIN, process_info, systemd, threads};
@@ -61,6 +59,7 @@ use crate::security::{SecurityError, TransportSecurity};
 use crate::system::disk_error;
 use crate::telemetry::metrics::{self, Exposition};
 use crate::telemetry::monitor::NodeTelemetryState;
+use crate::telemetry::observer::Observer;
 use crate::telemetry::{self, Logging, TelemetryError};
 use futures_util::FutureExt;
 
@@ -118,17 +117,7 @@ pub(super) enum NodeError {
 pub fn run(args: Args) -> ExitCode {
     // Once an upgrade has replaced the executable, the kernel no longer reports its path.
     let program = std::env::current_exe().unwrap_or_else(|_| "packmaster".into());
-    let begun =
-        Config::load(&args.config, &args.overrides).map_err(NodeError::from).and_then(|config| {
-            let passed = activation::passed()?;
-            let has_console = EnrolmentDirectory::of_node(&config).is_some();
-            Ok((
-                passed,
-                telemetry::log::start_for(&config.log, &config.me().name, has_console)?,
-                config,
-            ))
-        });
-    let (passed, logging, config) = match begun {
+    let (passed, logging, config) = match load_config_and_start_log(&args) {
         Ok(all) => all,
         Err(error) => {
             errln!("packmaster: {error}");
@@ -161,10 +150,8 @@ pub fn run(args: Args) -> ExitCode {
             start_again(&program, has_passed)
         }
         Ok(exit) if !exit.failed => {
-            if let Some(Err(error)) = home
-                .as_ref()
-                .filter(|_| exit.reason == REMOVED)
-                .map(EnrolmentDirectory::mark_removed)
+            if exit.reason == REMOVED
+                && let Some(Err(error)) = home.as_ref().map(EnrolmentDirectory::mark_removed)
             {
                 warn!(log, "cannot record that this node was removed"; "why" => %error);
             }
@@ -182,6 +169,16 @@ pub fn run(args: Args) -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+fn load_config_and_start_log(
+    args: &Args,
+) -> Result<(Vec<SystemdListener>, Logging, Config), NodeError> {
+    let config = Config::load(&args.config, &args.overrides)?;
+    let passed = activation::passed()?;
+    let has_console = EnrolmentDirectory::of_node(&config).is_some();
+    let logging = telemetry::log::start_for(&config.log, &config.me().name, has_console)?;
+    Ok((passed, logging, config))
 }
 
 /// Replaces this process by a new one of `program`, with the same arguments and process id. Returns only if that is not
@@ -258,18 +255,12 @@ fn run_node(
         asked_to_stop,
         kept: None,
     };
-    ask_for_admission(&config, log)
-        .map_err(|source| ServeError::Start { what: "a thread", source })?;
+    ask_for_admission(&config, log).map_err(no_thread)?;
     // Sockets from systemd are closed when their core ends, so a node that has any cannot restart within this process.
     let can_stay = passed.is_empty();
     loop {
-        let exit = run_core(
-            config.clone(),
-            process.clone(),
-            std::mem::take(&mut passed),
-            &mut lasting,
-            logging,
-        )?;
+        let passed = std::mem::take(&mut passed);
+        let exit = run_core(config.clone(), &process, passed, &mut lasting, logging)?;
         if !can_stay || lasting.kept.is_none() {
             // A task that hangs must not keep the process alive.
             lasting.runtime.shutdown_background();
@@ -287,107 +278,189 @@ fn run_node(
     }
 }
 
+impl StateAcrossRestarts {
+    /// Passes changes of the certificate and requests to stop on to a core, until the returned tasks are dropped.
+    fn forward_events(
+        &mut self,
+        certificate: Option<CertificateWatch>,
+        to_core: &InputSender,
+        log: &Logger,
+    ) -> Result<JoinSet<()>, ServeError> {
+        let mut tasks = JoinSet::new();
+        if let Some(watch) = certificate {
+            let watching = watch.run(self.hung_up.clone(), to_core.clone(), log.clone());
+            tasks.spawn_on(watching, self.runtime.handle());
+        }
+        let stop_request = self.asked_to_stop.clone();
+        let to_core = to_core.clone();
+        let forward_stop = async move {
+            stop_request.seen().await;
+            to_core.put(Input::Stop);
+        };
+        tasks.spawn_on(forward_stop, self.runtime.handle());
+        if let Some(stop) = self.stop.take() {
+            stop_on_signals(&self.runtime, stop, log.clone())?;
+            self.last_signals.watch();
+            self.early_signals.are_handled_now();
+        }
+        Ok(tasks)
+    }
+}
+
 /// Runs one core from its start to its end.
 fn run_core(
     mut config: Config,
-    process: control::Process,
+    process: &control::Process,
     passed: Vec<SystemdListener>,
     lasting: &mut StateAcrossRestarts,
     logging: &Logging,
 ) -> Result<NodeExitOutcome, NodeError> {
     let log = &logging.log;
-    let StateAcrossRestarts {
-        runtime,
-        hung_up,
-        stop,
-        early_signals,
-        last_signals,
-        asked_to_stop,
-        kept,
-    } = lasting;
-    let version = env!("CARGO_PKG_VERSION");
-    let name = config.me().name.clone();
-    info!(log, "packmaster"; "version" => version, "node" => name, "cluster" => &config.cluster);
-    if let Some(home) = EnrolmentDirectory::of_node(&config)
-        && Issuer::new(home).renew_own()?
-    {
-        info!(log, "the certificate was not valid at this time, and has been renewed");
-    }
+    log_start_and_renew_certificate(&config, log)?;
     let host = check_host(&config, log)?;
     let (guard, certificate) = guard(&config.tls)?;
     let starting = StartupServer::begin(&config, &guard, log)?;
-    let mut new_disk = identity::new_uuid()?;
-    let forming =
-        if config.join.is_some() { FormationRule::Never } else { FormationRule::WithAllListed };
-    if config.join.is_some() {
-        new_disk = runtime.block_on(join::complete(&mut config, new_disk, &guard, log))?;
-    }
+    let formation = lasting.runtime.block_on(resolve_membership(&mut config, &guard, log))?;
     let open = config.peer_port_is_open(&host).then(|| (config.node, config.listen.peer.clone()));
-    let tls_listeners = config.listeners.iter().filter(|listener| listener.tls.is_some()).count();
-    config.limits.clients.clients_max =
-        limits::provide_files(config.limits.clients.clients_max, tls_listeners, log);
+    limits::fit_to_open_files(&mut config.limits, &config.listeners, log);
     let limits = LimitHitCounters::new(&config.limits, log.clone());
     let admission = Arc::new(IpAllowlistFilter::new(&config.listen.allow, log.clone()));
     let clock = Clock::start();
-    let (monitor, observer) = {
-        let limits = limits.clone();
-        let admission = admission.clone();
-        let _inside = runtime.enter();
-        let more = move |out: &mut Exposition| {
-            metrics::process::limits(&limits.told(), out);
-            metrics::process::denied(&admission.denied(), out);
-        };
-        NodeTelemetryState::start(&config, logging, Box::new(more))?
-    };
-    let begin = || {
-        begin(
-            &config,
-            &process,
-            (forming, new_disk),
-            kept.take(),
-            &|| starting.on_locked(),
-            clock,
-            log,
-        )
-    };
-    let begun = when_there_is_space(&config, log, begin)?;
-    let StartedNode { prepared, boot, mut core, raft_log } = begun;
-    if let Some(believed_us) = super::datadir::believed_time::believed_us(&config.data) {
-        core.remember_believed_time(believed_us);
-    }
-    let mut recorded_core = RecordedCore::new(core, &config, &process, log.clone());
-
+    let (telemetry, observer) =
+        start_telemetry(&config, logging, &limits, &admission, &lasting.runtime)?;
+    let on_locked = || starting.on_locked();
+    let begin = || begin(&config, process, formation, lasting.kept.take(), &on_locked, clock, log);
+    let started = when_there_is_space(&config, log, begin)?;
+    let StartedNode { prepared, boot, core, raft_log } = with_stored_time(started, &config);
+    let mut recorded_core = RecordedCore::new(core, &config, process, log.clone());
     let me = OwnIdentity::new(&config, boot, prepared.known.disk_uuid)?;
-    let (_samples, sampling_ends) = tokio::sync::oneshot::channel();
-    let (_readiness, readiness_ends) = tokio::sync::oneshot::channel();
     let inlet = CoreInputChannel::new()?;
-    let salvage =
-        SalvageHandler::new(prepared.disk.clone(), prepared.known.disk_uuid, inlet.to_core.clone());
-    let handler = salvage.clone();
-    let disk = prepared.disk.clone();
+    let to_core = &inlet.to_core;
+    let salvage = SalvageHandler::new(prepared.disk.clone(), me.disk_uuid, to_core.clone());
     let enrolment = EnrolmentService::of(&config, &guard, log)?;
-    let (_background, background_end) = tokio::sync::oneshot::channel::<()>();
-    let to_core = inlet.to_core.clone();
-    let directory = config.data.clone();
-    let archive_log = log.clone();
+    let handlers = AdminHandlers { enrolment, salvage: salvage.clone(), telemetry };
+    let (pages, _stop_handlers) = handlers.into_starter(&config, &prepared, to_core, log);
     let parts = NodeResources {
         config: Arc::new(config),
-        limits: limits.clone(),
-        admission: admission.clone(),
+        limits,
+        admission,
         passed,
         me,
         guard,
         disk: recorded(prepared.disk.clone()),
         raft_log: Box::new(raft_log),
-        pages: Box::new(move |gateway| {
+        pages,
+        clock,
+        observer,
+        log: log.clone(),
+    };
+    if let Some((peer, what)) = open {
+        to_core.put(Input::PeerOdd { peer, kind: OddityKind::Unprotected, what });
+    }
+    let _forwarders = lasting.forward_events(certificate, to_core, log)?;
+    let tables = threads::tables(prepared.disk.clone(), log.clone()).map_err(no_thread)?;
+    drop(starting);
+    let exit = serve(parts, &mut recorded_core, inlet, &lasting.runtime)?;
+    if exit.failed {
+        recorded_core.save("failure", STOP_WITHIN);
+    } else {
+        tables.give(());
+        tables.finish(STOP_WITHIN);
+    }
+    if exit.is_durable {
+        end_cleanly(&*prepared.disk, recorded_core.core.generation(), log);
+    }
+    if salvage.is_decided() && !exit.failed {
+        return Ok(NodeExitOutcome { again: true, ..exit });
+    }
+    if exit.again && exit.is_durable {
+        lasting.kept = untouched_file(recorded_core.core).map(|shelf| (prepared, shelf));
+    }
+    Ok(exit)
+}
+
+fn log_start_and_renew_certificate(config: &Config, log: &Logger) -> Result<(), NodeError> {
+    let version = env!("CARGO_PKG_VERSION");
+    info!(log, "packmaster"; "version" => version, "node" => &config.me().name, "cluster" => &config.cluster);
+    if let Some(home) = EnrolmentDirectory::of_node(config)
+        && Issuer::new(home).renew_own()?
+    {
+        info!(log, "the certificate was not valid at this time, and has been renewed");
+    }
+    Ok(())
+}
+
+/// Completes a configuration that has `join`. Returns the rule and the disk uuid for an empty data directory.
+async fn resolve_membership(
+    config: &mut Config,
+    guard: &TransportSecurity,
+    log: &Logger,
+) -> Result<(FormationRule, [u8; 16]), NodeError> {
+    let new_disk = identity::new_uuid()?;
+    if config.join.is_none() {
+        return Ok((FormationRule::WithAllListed, new_disk));
+    }
+    Ok((FormationRule::Never, join::complete(config, new_disk, guard, log).await?))
+}
+
+/// Gives the core the trusted time that the previous process has stored.
+fn with_stored_time(mut node: StartedNode, config: &Config) -> StartedNode {
+    if let Some(believed_us) = super::datadir::believed_time::believed_us(&config.data) {
+        node.core.remember_believed_time(believed_us);
+    }
+    node
+}
+
+fn start_telemetry(
+    config: &Config,
+    logging: &Logging,
+    limits: &Arc<LimitHitCounters>,
+    admission: &Arc<IpAllowlistFilter>,
+    runtime: &Runtime,
+) -> Result<(Arc<NodeTelemetryState>, Observer), TelemetryError> {
+    let limits = limits.clone();
+    let admission = admission.clone();
+    let refusal_metrics = move |out: &mut Exposition| {
+        metrics::process::limits(&limits.told(), out);
+        metrics::process::denied(&admission.denied(), out);
+    };
+    let _inside = runtime.enter();
+    NodeTelemetryState::start(config, logging, Box::new(refusal_metrics))
+}
+
+/// The handlers that answer administrators beside the core.
+struct AdminHandlers {
+    enrolment: Option<Arc<EnrolmentService>>,
+    salvage: Arc<SalvageHandler>,
+    telemetry: Arc<NodeTelemetryState>,
+}
+
+impl AdminHandlers {
+    /// Returns the function that starts the handlers. Their tasks end when the returned senders are dropped.
+    fn into_starter(
+        self,
+        config: &Config,
+        prepared: &PreparedDataDirectory,
+        to_core: &InputSender,
+        log: &Logger,
+    ) -> (Pages, [oneshot::Sender<()>; 3]) {
+        let AdminHandlers { enrolment, salvage, telemetry: monitor } = self;
+        let to_core = to_core.clone();
+        let (stop_sampling, sampling_ends) = oneshot::channel();
+        let (stop_readiness, readiness_ends) = oneshot::channel();
+        let (stop_background, background_ends) = oneshot::channel();
+        let disk = prepared.disk.clone();
+        let directory = config.data.clone();
+        let log = log.clone();
+        let pages: Pages = Box::new(move |gateway| {
             gateway.set_monitor(monitor.clone());
-            gateway.set_salvage(handler);
+            gateway.set_salvage(salvage);
             gateway.set_restore(RestoreHandler::new(&directory, disk.clone()));
-            archiver::start(gateway.clone(), &directory, disk, archive_log);
+            archiver::start(gateway.clone(), &directory, disk, log);
             if let Some(enrolment) = enrolment {
                 gateway.set_enrolment(enrolment.clone());
                 let duties = Box::pin(run_background(enrolment, gateway.clone(), to_core));
-                tokio::spawn(futures_util::future::select(duties, background_end).map(drop));
+                tokio::spawn(futures_util::future::select(duties, background_ends).map(drop));
             }
             let ask = move |request| {
                 let gateway = gateway.clone();
@@ -396,54 +469,9 @@ fn run_core(
             tokio::spawn(monitor.clone().sample(ask.clone(), sampling_ends));
             tokio::spawn(systemd::show_readiness(ask.clone(), readiness_ends));
             telemetry::http::router(ask, monitor)
-        }),
-        clock,
-        observer,
-        log: log.clone(),
-    };
-    if let Some((peer, what)) = open {
-        inlet.to_core.put(Input::PeerOdd { peer, kind: OddityKind::Unprotected, what });
+        });
+        (pages, [stop_background, stop_readiness, stop_sampling])
     }
-    let mut watchers = JoinSet::new();
-    if let Some(watch) = certificate {
-        watchers.spawn_on(
-            watch.run(hung_up.clone(), inlet.to_core.clone(), log.clone()),
-            runtime.handle(),
-        );
-    }
-    let asked = asked_to_stop.clone();
-    let to_core = inlet.to_core.clone();
-    let pass_on = async move {
-        asked.seen().await;
-        to_core.put(Input::Stop);
-    };
-    watchers.spawn_on(pass_on, runtime.handle());
-    if let Some(stop) = stop.take() {
-        stop_on_signals(runtime, stop, log.clone())?;
-        last_signals.watch();
-        early_signals.are_handled_now();
-    }
-    let tables = threads::tables(prepared.disk.clone(), log.clone());
-    let tables = tables.map_err(|source| ServeError::Start { what: "a thread", source })?;
-    drop(starting);
-    let exit = serve(parts, &mut recorded_core, inlet, runtime)?;
-    if exit.failed {
-        recorded_core.save("failure", STOP_WITHIN);
-    } else {
-        tables.give(());
-        tables.finish(STOP_WITHIN);
-    }
-    let core = recorded_core.core;
-    if exit.is_durable {
-        end_cleanly(&*prepared.disk, core.generation(), log);
-    }
-    if salvage.is_decided() && !exit.failed {
-        return Ok(NodeExitOutcome { again: true, ..exit });
-    }
-    if exit.again && exit.is_durable {
-        *kept = untouched_file(core).map(|shelf| (prepared, shelf));
-    }
-    Ok(exit)
 }
 
 /// Checks this host for problems before the data file is read, which can take minutes.
@@ -455,10 +483,8 @@ fn check_host(config: &Config, log: &Logger) -> Result<HostSystemFiles, NodeErro
             HostConfigProblem::Wrong(text) => return Err(NodeError::Host(text)),
         }
     }
-    match (
-        bind::check_local("listen.peer", &config.listen.peer),
-        EnrolmentDirectory::of_node(config),
-    ) {
+    let checked = bind::check_local("listen.peer", &config.listen.peer);
+    match (checked, EnrolmentDirectory::of_node(config)) {
         (Ok(()), _) => Ok(host),
         (Err(error), None) => Err(ServeError::from(error).into()),
         (Err(error), Some(home)) => Err(NodeError::Host(format!(

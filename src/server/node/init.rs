@@ -39,10 +39,8 @@ pub enum Verb {
 
 /// Exit status: 0 if the cluster was formed, otherwise 1.
 pub fn run(Verb::Init { config, overrides }: Verb) -> ExitCode {
-    match Config::load(&config, &overrides)
-        .map_err(anyhow::Error::from)
-        .and_then(|loaded| init(&loaded))
-    {
+    let loaded = Config::load(&config, &overrides).map_err(anyhow::Error::from);
+    match loaded.and_then(|loaded| init(&loaded)) {
         Ok(()) => {
             let sets: String =
                 overrides.iter().map(|setting| format!(" --set {}", quoted(setting))).collect();
@@ -90,15 +88,7 @@ fn init(config: &Config) -> Result<()> {
         );
     }
     let log = Logger::root(Discard, o!());
-    let disk = identity::new_uuid()?;
-    begin(
-        config,
-        &Default::default(),
-        (FormationRule::Now, disk),
-        None,
-        &|| (),
-        Clock::start(),
-        &log,
-    )?;
+    let formation = (FormationRule::Now, identity::new_uuid()?);
+    begin(config, &Default::default(), formation, None, &|| (), Clock::start(), &log)?;
     Ok(())
 }

@@ -34,7 +34,6 @@ pub fn check_new_addresses(
     Ok(())
 }
 
-/// Each address with its key in the configuration.
 fn addresses(config: &Config) -> Vec<(&'static str, DurusAddress)> {
     let listen = &config.listen;
     let mut all =

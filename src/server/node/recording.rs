@@ -15,8 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use packmaster_core::admin::{data_reply, done_reply, refusal};
 use packmaster_core::node::{Action, Core, Input, PollTiming};
-use packmaster_core::recorder;
-use packmaster_core::recorder::{Recorder, RecordingHeader};
+use packmaster_core::recorder::{self, Recorder, RecordingHeader};
 use packmaster_core::types::Now;
 use packmaster_core::work::StepCostCounters;
 use packmaster_proto::admin::admin_request::Verb;
@@ -35,7 +34,6 @@ const ALARM_EVERY_US: u64 = 3_600_000_000;
 /// No recording is saved with less free space than this, so that recordings never fill the disk.
 const FREE_BYTES_MIN: u64 = 2 << 30;
 const PART_BYTES: usize = 1 << 20;
-/// How long a panic's message has to reach the log.
 const LAST_WORDS: Duration = Duration::from_millis(50);
 
 thread_local! {
@@ -50,7 +48,6 @@ pub struct RecordedCore {
     is_on: bool,
     node: String,
     data: PathBuf,
-    /// The answer to `NodeConfig`.
     config: AdminReply,
     /// The recording that `ctl` is fetching, with its id.
     fetched: (String, Vec<Bytes>),
@@ -61,9 +58,9 @@ pub struct RecordedCore {
 /// Wraps the core's log, so that an error logged during a step saves a recording.
 pub fn watched(log: &Logger) -> Logger {
     let noting = log.clone().filter(|record| {
-        HAS_LOGGED_ERROR.set(
-            HAS_LOGGED_ERROR.get() || (IN_STEP.get() && record.level().is_at_least(Level::Error)),
-        );
+        if IN_STEP.get() && record.level().is_at_least(Level::Error) {
+            HAS_LOGGED_ERROR.set(true);
+        }
         true
     });
     Logger::root(noting.ignore_res(), o!())
@@ -127,11 +124,8 @@ impl RecordedCore {
 
     fn recording(&mut self, reason: &str) -> Vec<Bytes> {
         let version = env!("CARGO_PKG_VERSION").into();
-        self.recorder.recording(&RecordingHeader {
-            version,
-            node: self.node.clone(),
-            reason: reason.into(),
-        })
+        let header = RecordingHeader { version, node: self.node.clone(), reason: reason.into() };
+        self.recorder.recording(&header)
     }
 
     /// Answers requests for the configuration or a recording. None if the request is for the core.
@@ -149,16 +143,16 @@ impl RecordedCore {
         Some(AdminReply { id: request.id, ..reply })
     }
 
-    fn part(&mut self, asked: &Record, now: Now) -> AdminReply {
-        if asked.recording.is_empty() {
+    fn part(&mut self, request: &Record, now: Now) -> AdminReply {
+        if request.recording.is_empty() {
             self.fetched = (now.wall_us.to_string(), self.recording("request"));
-        } else if asked.recording != self.fetched.0 {
+        } else if request.recording != self.fetched.0 {
             return refusal(
                 0,
                 "the node has restarted, or another recording was requested meanwhile: repeat the command",
             );
         }
-        let mut offset = asked.offset as usize;
+        let mut offset = request.offset as usize;
         for part in &self.fetched.1 {
             if offset < part.len() {
                 let data = part.slice(offset..part.len().min(offset + PART_BYTES));

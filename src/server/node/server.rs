@@ -23,8 +23,7 @@ use tokio::time::timeout;
 use super::admin::admin_gateway::AdminGateway;
 use super::admin::http_port::HttpPort;
 use super::clients::connections::{CloseCause, ReplyBatcher, SharedClientState};
-use super::clients::durus_listener;
-use super::clients::durus_listener::ListenerAccessRules;
+use super::clients::durus_listener::{self, ListenerAccessRules};
 use super::clients::limits::LimitHitCounters;
 use super::clients::proxy_link::{Outbox, ProxyLinks};
 use super::peers::address_book::{AddressBook, has_moved};
@@ -38,8 +37,8 @@ use crate::disk::release::drop_behind;
 pub use crate::net::ServeError;
 use crate::net::activation::SystemdListener;
 use crate::net::admission::IpAllowlistFilter;
-use crate::net::bind;
-use crate::net::bind::BoundDurusListener;
+use crate::net::bind::{self, BoundDurusListener};
+use crate::net::no_thread;
 use crate::net::sockets::{ShutdownReceiver, ShutdownSender};
 use crate::runtime::reactor::{InputSender, Reactor};
 use crate::runtime::readers::Readers;
@@ -128,17 +127,10 @@ pub fn serve<M: Machine>(
         NodeActionDispatcher::open(parts, to_core, runtime, &seen, &mut tasks)?
     };
     info!(log, "node is up");
-    let mut watchdog = Watchdog::start("running; `packmaster ctl status` shows the cluster")
-        .map_err(|source| ServeError::Start { what: "a thread", source })?;
-    let exit = run_loop::run(
-        machine,
-        clock,
-        &mut reactor,
-        &mut observer,
-        &mut watchdog,
-        &log,
-        &mut outlets,
-    );
+    let status = "running; `packmaster ctl status` shows the cluster";
+    let watchdog = &mut Watchdog::start(status).map_err(no_thread)?;
+    let exit =
+        run_loop::run(machine, clock, &mut reactor, &mut observer, watchdog, &log, &mut outlets);
     let exit = exit.expect("the outlets hold a sender, so the loop ends only by an exit");
     if exit.failed {
         error!(log, "node has failed and stops"; "why" => &exit.reason)
@@ -248,7 +240,7 @@ pub fn stop_with_stdin(
     };
     let spawned = std::thread::Builder::new().name("stdin".into()).spawn(wait);
     spawned
-        .map(|_| ())
+        .map(drop)
         .map_err(|source| ServeError::Start { what: "to watch standard input", source })
 }
 
@@ -277,32 +269,18 @@ impl NodeActionDispatcher {
         stop: &ShutdownReceiver,
         tasks: &mut JoinSet<()>,
     ) -> Result<NodeActionDispatcher, ServeError> {
-        let NodeResources {
-            config,
-            limits,
-            admission,
-            passed,
+        let NodeResources { config, limits, admission, me, guard, disk, log, .. } = parts;
+        let NodeListeners { durus, peer, http, host } =
+            runtime.block_on(bind_all(&config, parts.passed, &admission, &log))?;
+        let syncs = Default::default();
+        let readers = readers::start(&to_core, &syncs).map_err(no_thread)?;
+        let disk_worker = threads::disk(disk.clone(), to_core.clone(), syncs).map_err(no_thread)?;
+        let raft = threads::raft(parts.raft_log, to_core.clone()).map_err(no_thread)?;
+        let gateway = AdminGateway::new(to_core.clone());
+        let pages = (parts.pages)(gateway.clone());
+        let wiring = SharedLinkContext {
             me,
             guard,
-            disk,
-            raft_log,
-            pages,
-            log,
-            ..
-        } = parts;
-        let NodeListeners { durus, peer, http, host } =
-            runtime.block_on(bind_all(&config, passed, &admission, &log))?;
-        let threads = |source| ServeError::Start { what: "a thread", source };
-        let syncs = Default::default();
-        let readers = readers::start(&to_core, &syncs).map_err(threads)?;
-        let disk_worker = threads::disk(disk.clone(), to_core.clone(), syncs).map_err(threads)?;
-        let raft = threads::raft(raft_log, to_core.clone()).map_err(threads)?;
-        let gateway = AdminGateway::new(to_core.clone());
-        let pages = pages(gateway.clone());
-        let book = AddressBook::new(&config);
-        let wiring = SharedLinkContext {
-            me: me.clone(),
-            guard: guard.clone(),
             to_core: to_core.clone(),
             limits: limits.clone(),
             queued_bytes_max: config.limits.peer_queue_bytes_max,
@@ -311,66 +289,34 @@ impl NodeActionDispatcher {
             runtime: runtime.handle().clone(),
         };
         let links = Links::new(wiring);
-
-        let taken = &config.limits.clients;
-        let durus_port = SharedClientState::new(
-            taken,
-            gateway.client_names(),
-            limits,
-            admission.clone(),
-            &to_core,
-            stop,
-            &log,
-        );
-        gateway.set_durus(durus_port.clone());
-        let proxies = ProxyLinks::new(to_core.clone(), config.limits.peer_queue_bytes_max);
+        let names = gateway.client_names();
+        let client_limits = &config.limits.clients;
+        let port =
+            SharedClientState::new(client_limits, names, limits, admission, &to_core, stop, &log);
+        gateway.set_durus(port.clone());
         for (bound, rules) in durus {
-            tasks.spawn(durus_listener::accept(
-                durus_port.clone(),
-                bound.into(),
-                rules,
-                Vec::new(),
-                stop.clone(),
-            ));
+            let stop = stop.clone();
+            tasks.spawn(durus_listener::accept(port.clone(), bound.into(), rules, vec![], stop));
         }
-        let peer_port = PeerPortContext {
-            book: book.clone(),
-            me,
-            guard,
-            to_core: to_core.clone(),
-            gateway: gateway.clone(),
-            bells: links.bells(),
-            log: log.clone(),
-            stop: stop.clone(),
-            current: LatestConnections::default(),
-            refusals: Default::default(),
-            handshakes: Default::default(),
-            proxies: proxies.clone(),
-            quota: durus_port.quota.clone(),
-            admission: admission.clone(),
-        };
-        let peer_port = Arc::new(peer_port);
+        let peer_port = Arc::new(peer_port_context(&config, &links, &gateway, &port));
         if let Some(host) = host {
             tasks.spawn(host_socket::accept(peer_port.clone(), host));
         }
-        tasks.spawn(listener::accept(peer_port, peer));
+        tasks.spawn(listener::accept(peer_port.clone(), peer));
         tasks.spawn(serve_pages(pages, http, stop.clone(), log.clone()));
-        let clients = ReplyBatcher::new(durus_port.clients.clone(), to_core.clone());
         super::admin::hooks::start(&config.hooks, &gateway, stop, &log, tasks);
-        let jobs = JobThreads::new(disk, to_core, log.clone());
-        let disk = disk_worker;
         Ok(NodeActionDispatcher {
             config,
-            book,
+            book: peer_port.book.clone(),
             links,
-            clients,
-            proxies: Outbox::new(proxies),
+            clients: ReplyBatcher::new(port.clients.clone(), to_core.clone()),
+            proxies: Outbox::new(peer_port.proxies.clone()),
             gateway,
-            disk,
+            disk: disk_worker,
             disk_tasks: Vec::new(),
             raft,
             readers,
-            jobs,
+            jobs: JobThreads::new(disk, to_core, log.clone()),
             log,
         })
     }
@@ -393,6 +339,31 @@ impl NodeActionDispatcher {
     }
 }
 
+fn peer_port_context(
+    config: &Config,
+    links: &Links,
+    gateway: &AdminGateway,
+    durus_port: &SharedClientState,
+) -> PeerPortContext {
+    let SharedLinkContext { me, guard, to_core, stop, log, .. } = &links.wiring;
+    PeerPortContext {
+        book: AddressBook::new(config),
+        me: me.clone(),
+        guard: guard.clone(),
+        to_core: to_core.clone(),
+        gateway: gateway.clone(),
+        bells: links.bells(),
+        log: log.clone(),
+        stop: stop.clone(),
+        current: LatestConnections::default(),
+        refusals: Default::default(),
+        handshakes: Default::default(),
+        proxies: ProxyLinks::new(to_core.clone(), config.limits.peer_queue_bytes_max),
+        quota: durus_port.quota.clone(),
+        admission: durus_port.admission.clone(),
+    }
+}
+
 impl ActionSink<NodeExitOutcome> for NodeActionDispatcher {
     fn dispatch(&mut self, action: Action) -> ControlFlow<NodeExitOutcome> {
         match action {
@@ -412,9 +383,8 @@ impl ActionSink<NodeExitOutcome> for NodeActionDispatcher {
                 self.clients.close(conn, CloseCause { reason, limit });
             }
             Action::Prefetch { conn, read } => {
-                self.readers
-                    .send((conn, read))
-                    .expect("readers end only when their queue is closed");
+                let sent = self.readers.send((conn, read));
+                sent.expect("readers end only when their queue is closed");
             }
             Action::LinkSend { link, message } => self.proxies.send(link, &message),
             Action::LinkClose { link, reason } => self.proxies.close(link, reason),
@@ -453,7 +423,6 @@ fn ends(reason: String, failed: bool, again: bool) -> ControlFlow<NodeExitOutcom
     ControlFlow::Break(NodeExitOutcome { reason, failed, again, is_durable: false })
 }
 
-/// All listening sockets of this node.
 struct NodeListeners {
     durus: Vec<(BoundDurusListener, ListenerAccessRules)>,
     peer: TcpListener,
@@ -472,14 +441,9 @@ async fn bind_all(
     let http =
         HttpPort::bind(&listen.http, &config.http, &config.cluster, admission.clone(), log).await?;
     let host = host_socket::bind(config, log)?;
-    let durus = durus_listener::bind_all(
-        (&listen.durus, &config.listeners),
-        passed,
-        &listen.unix,
-        &config.cluster,
-        log,
-    )
-    .await?;
+    let addresses = (&listen.durus[..], &config.listeners[..]);
+    let durus =
+        durus_listener::bind_all(addresses, passed, &listen.unix, &config.cluster, log).await?;
     info!(log, "listening for nodes and ctl"; "listener" => &listen.peer);
     info!(log, "listening for HTTP"; "listener" => &listen.http);
     Ok(NodeListeners { durus, peer, http, host })

@@ -61,18 +61,12 @@ impl StartupServer {
         let quiet = Logger::root(slog::Discard, slog::o!());
         let listen = &config.listen;
         let admission = Arc::new(IpAllowlistFilter::new(&config.listen.allow, log.clone()));
-        if let Ok(port) = runtime.block_on(HttpPort::bind(
-            &listen.http,
-            &config.http,
-            &config.cluster,
-            admission.clone(),
-            &quiet,
-        )) {
+        let http =
+            HttpPort::bind(&listen.http, &config.http, &config.cluster, admission.clone(), &quiet);
+        if let Ok(port) = runtime.block_on(http) {
             let answer = async || {
-                (
-                    StatusCode::SERVICE_UNAVAILABLE,
-                    format!("this node is starting: {}\n", startup::stage()),
-                )
+                let text = format!("this node is starting: {}\n", startup::stage());
+                (StatusCode::SERVICE_UNAVAILABLE, text)
             };
             runtime.spawn(port.serve(axum::Router::new().fallback(answer), std::future::pending()));
         }
@@ -82,11 +76,8 @@ impl StartupServer {
         let style = ProgressStyle::with_template("{msg} {bar:30} {bytes}/{total_bytes}")
             .expect("the template is right");
         let bar = ProgressBar::new(0).with_style(style);
-        runtime.spawn(report(
-            bar.clone(),
-            config.log.file.is_some() || !io::stderr().is_terminal(),
-            log.clone(),
-        ));
+        let has_lines = config.log.file.is_some() || !io::stderr().is_terminal();
+        runtime.spawn(report(bar.clone(), has_lines, log.clone()));
         let starting = StartupServer { runtime: Some(runtime), config: config.clone(), bar };
         if !host_socket::path(config).starts_with(&config.data) {
             starting.listen_on_host();
@@ -106,11 +97,8 @@ impl StartupServer {
         let Some(runtime) = &self.runtime else { return };
         let _inside = runtime.enter();
         let cluster = self.config.cluster.clone();
-        let Ok(Some(socket)) =
-            host_socket::bind(&self.config, &Logger::root(slog::Discard, slog::o!()))
-        else {
-            return;
-        };
+        let quiet = Logger::root(slog::Discard, slog::o!());
+        let Ok(Some(socket)) = host_socket::bind(&self.config, &quiet) else { return };
         runtime.spawn(async move {
             loop {
                 match socket.accept().await {
@@ -180,21 +168,13 @@ async fn greet(stream: TcpStream, guard: &TransportSecurity, cluster: &str) -> O
     if socket.is_entry() {
         let mut frames = FrameReader::new(socket);
         frames.next(HELLO_BYTES_MAX).await.ok()??;
-        let reply = Reply {
-            refused: STARTING.to_owned(),
-            may_pass: true,
-            is_starting: true,
-            ..Reply::default()
-        };
+        let refused = STARTING.to_owned();
+        let reply = Reply { refused, may_pass: true, is_starting: true, ..Reply::default() };
         return frame::send(frames.stream(), &reply).await.ok();
     }
     let is_stranger = listener::identify(guard, cluster, &socket).is_err();
-    answer(
-        socket,
-        is_stranger.then_some("details are shown only to holders of a certificate"),
-        cluster,
-    )
-    .await
+    let instead = is_stranger.then_some("details are shown only to holders of a certificate");
+    answer(socket, instead, cluster).await
 }
 
 /// Answers a hello with the stage of the start. A 0.2.0 program gets no answer: it would see a permanent refusal.
@@ -210,10 +190,7 @@ async fn answer(
     }
     let starting = instead.map_or_else(|| startup::stage().to_string(), str::to_owned);
     let refused = format!("{STARTING}: {starting}");
-    frame::send(
-        frames.stream(),
-        &Hello { cluster: cluster.to_owned(), refused, is_starting: true, ..versions::hello() },
-    )
-    .await
-    .ok()
+    let cluster = cluster.to_owned();
+    let answer = Hello { cluster, refused, is_starting: true, ..versions::hello() };
+    frame::send(frames.stream(), &answer).await.ok()
 }

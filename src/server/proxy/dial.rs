@@ -41,7 +41,6 @@ pub enum LinkDownReason {
 pub struct Dialer {
     guard: TransportSecurity,
     cluster: String,
-    /// Why there is no link, by address.
     errors: Mutex<HashMap<String, LinkDownReason>>,
     log: Logger,
 }
@@ -75,10 +74,10 @@ impl Dialer {
                     route.is_right();
                     self.errors().remove(&address);
                     info!(self.log, "connected to a node"; "address" => &address);
-                    let shown = frames.stream().peer_certificate();
+                    let certificate = frames.stream().peer_certificate();
                     LinkDownReason::Unreachable(tokio::select! {
                         why = links.converse(frames, &address) => why,
-                        why = self.guard.until_refused(&shown, true) => why,
+                        why = self.guard.until_refused(&certificate, true) => why,
                     })
                 }
                 Err(why) => {
@@ -86,8 +85,8 @@ impl Dialer {
                     why
                 }
             };
-            if self.errors().insert(address.clone(), why.clone()).is_none_or(|before| before != why)
-            {
+            let previous = self.errors().insert(address.clone(), why.clone());
+            if previous.as_ref() != Some(&why) {
                 warn!(self.log, "no connection to a node"; "address" => &address, "why" => %why);
             }
             retry = if began.elapsed() > RETRY.longest { RETRY } else { retry.doubled() };
@@ -147,15 +146,12 @@ impl Dialer {
             | ConnectFailure::Unusable(why) => LinkDownReason::Refused(why),
         })?;
         tune(&stream).map_err(|error| LinkDownReason::Unreachable(error.to_string()))?;
-        let socket = self
-            .guard
-            .connect(stream)
-            .await
-            .map_err(|error| LinkDownReason::Refused(error.to_string()))?;
-        let shown =
+        let socket = self.guard.connect(stream).await;
+        let socket = socket.map_err(|error| LinkDownReason::Refused(error.to_string()))?;
+        let identity =
             socket.identity().map_err(|error| LinkDownReason::Refused(error.to_string()))?;
-        if let Some(identity) =
-            shown.filter(|identity| identity.role != Role::Node || identity.cluster != self.cluster)
+        if let Some(identity) = identity
+            && (identity.role != Role::Node || identity.cluster != self.cluster)
         {
             let why = format!(
                 "its certificate is that of {identity}, not of a node of cluster {}",

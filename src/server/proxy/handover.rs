@@ -42,12 +42,13 @@ use crate::net::bind::BoundDurusListener;
 use crate::node::clients::connections::SharedClientState;
 use crate::node::clients::durus_listener::InheritedClient;
 
-/// The environment variable for the new program: `TRY` followed by the cluster's origin, or `TAKE`.
+/// The environment variable for the new program: `TRIAL_MODE_PREFIX` followed by the cluster's origin, or
+/// `TAKEOVER_MODE`.
 const VARIABLE: &str = "PACKMASTER_HANDOVER";
 const TRY: &str = "try";
 const TAKE: &str = "take";
-/// Passes `TrialRunParameters` as JSON to a trial run, which then appends `TAKES_WAITS` to its terms. 0.2.0 ignores
-/// this variable.
+/// Passes `TrialRunParameters` as JSON to a trial run, which then appends `TAKES_WAITING_CLIENTS_SUFFIX` to its terms.
+/// 0.2.0 ignores this variable.
 const TRIAL_VARIABLE: &str = "PACKMASTER_TRIAL";
 const TAKES_WAITS: &str = "; takes waiting clients";
 const TRIED_WITHIN: Duration = Duration::from_secs(10);
@@ -61,7 +62,6 @@ struct Manifest {
     listeners: Vec<String>,
     /// For each client: its connection number, the name of its listener, and where it comes from.
     clients: Vec<(ConnId, String, String)>,
-    /// Sessions whose connections have just ended.
     gone: Vec<ConnId>,
 }
 
@@ -91,7 +91,6 @@ pub struct TrialRunParameters {
 }
 
 impl TrialRunParameters {
-    /// What the trial prints if it succeeds.
     pub fn answer(&self, config: &ProxyConfig) -> String {
         terms(config) + if self.asks_for_waits { TAKES_WAITS } else { "" }
     }
@@ -100,26 +99,20 @@ impl TrialRunParameters {
 /// The trial, if this process is a trial run that must only check its configuration and print its answer.
 pub fn trial() -> Option<TrialRunParameters> {
     let origin = std::env::var(VARIABLE).ok()?.strip_prefix(TRY)?.to_owned();
-    let told = std::env::var(TRIAL_VARIABLE).ok().and_then(|json| serde_json::from_str(&json).ok());
-    Some(TrialRunParameters { origin, ..told.unwrap_or_default() })
+    let parameters =
+        std::env::var(TRIAL_VARIABLE).ok().and_then(|json| serde_json::from_str(&json).ok());
+    Some(TrialRunParameters { origin, ..parameters.unwrap_or_default() })
 }
 
 /// The *terms* of a handover: the format of saved sessions and the listener settings, which must be the same in both
 /// programs. A new address could turn out to be in use when the old program is already gone.
 fn terms(config: &ProxyConfig) -> String {
     let ruled = config.listeners.iter().map(|listener| {
-        format!(
-            "listener {}{}",
-            listener.address,
-            if listener.tls.is_some() { " with TLS" } else { "" }
-        )
+        let tls = if listener.tls.is_some() { " with TLS" } else { "" };
+        format!("listener {}{tls}", listener.address)
     });
-    let all = config
-        .durus
-        .iter()
-        .map(ToString::to_string)
-        .chain(ruled)
-        .chain(config.http.iter().map(|http| format!("HTTP {}", http.0)));
+    let http = config.http.iter().map(|http| format!("HTTP {}", http.0));
+    let all = config.durus.iter().map(ToString::to_string).chain(ruled).chain(http);
     let unix = &config.unix;
     format!(
         "sessions of format {SAVED_FORMAT}; {}; Unix sockets {:?}",
@@ -143,16 +136,10 @@ pub fn inherit() -> io::Result<Option<InheritedProxyState>> {
     let Manifest { accepted, listeners, clients, gone } = serde_json::from_str(&line)?;
     let listeners =
         listeners.into_iter().map(|name| Ok((name, next()?))).collect::<io::Result<_>>()?;
-    let clients = clients.into_iter().map(|(conn, listener, from)| {
-        Ok((listener, InheritedClient { conn, from, socket: next()? }))
-    });
-    Ok(Some(InheritedProxyState {
-        sessions,
-        accepted,
-        listeners,
-        clients: clients.collect::<io::Result<_>>()?,
-        gone,
-    }))
+    let inherit_client =
+        |(conn, listener, from)| Ok((listener, InheritedClient { conn, from, socket: next()? }));
+    let clients = clients.into_iter().map(inherit_client).collect::<io::Result<_>>()?;
+    Ok(Some(InheritedProxyState { sessions, accepted, listeners, clients, gone }))
 }
 
 /// The old program's side of a handover.
@@ -160,7 +147,8 @@ pub struct HandoverSender {
     port: Arc<SharedClientState>,
     /// Weak references, since the listeners must close when the proxy drains.
     listeners: Vec<Weak<BoundDurusListener>>,
-    /// The result of `terms` for this program. None if a listener uses TLS, whose connections cannot be handed over.
+    /// The result of `settings_that_must_match` for this program. None if a listener uses TLS, whose connections cannot
+    /// be handed over.
     terms: Option<String>,
     /// The program of the last trial can take over commands that are still waiting.
     takes_waits: AtomicBool,
@@ -218,15 +206,17 @@ impl HandoverSender {
         let mut trial = tokio::process::Command::new(&args[0]);
         let learned =
             status.nodes.iter().filter(|node| node.learned).map(|node| node.address.clone());
-        let told = TrialRunParameters {
+        let parameters = TrialRunParameters {
             learned: learned.collect(),
             may_be_down: !status.ready,
             asks_for_waits: true,
             ..TrialRunParameters::default()
         };
         trial.args(&args[1..]).env(VARIABLE, format!("{TRY}{}", status.origin));
-        trial
-            .env(TRIAL_VARIABLE, serde_json::to_string(&told).expect("it is always representable"));
+        trial.env(
+            TRIAL_VARIABLE,
+            serde_json::to_string(&parameters).expect("it is always representable"),
+        );
         let tried =
             timeout(TRIED_WITHIN, trial.stdin(Stdio::null()).kill_on_drop(true).output()).await;
         let tried = tried
@@ -277,23 +267,16 @@ impl HandoverSender {
             match port.clients.socket(conn) {
                 Some((stream, listener)) => {
                     streams.push(stream);
-                    clients.push((
-                        conn,
-                        listener.to_string(),
-                        port.names.of(conn).unwrap_or_default(),
-                    ));
+                    let from = port.names.of(conn).unwrap_or_default();
+                    clients.push((conn, listener.to_string(), from));
                 }
                 None => gone.push(conn),
             }
         }
         let accepted = port.accepted.load(Ordering::Relaxed);
-        let names = listeners.iter().map(|bound| bound.name.clone());
-        let manifest = serde_json::to_string(&Manifest {
-            accepted,
-            listeners: names.collect(),
-            clients,
-            gone,
-        })?;
+        let names = listeners.iter().map(|bound| bound.name.clone()).collect();
+        let manifest =
+            serde_json::to_string(&Manifest { accepted, listeners: names, clients, gone })?;
         let mut file = File::from(memfd_create("sessions", MemfdFlags::CLOEXEC)?);
         writeln!(file, "{manifest}")?;
         file.write_all(&sessions)?;
@@ -339,10 +322,8 @@ fn receive(from: BorrowedFd<'_>) -> io::Result<Vec<OwnedFd>> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(SOCKETS_AT_ONCE))];
     loop {
         let mut control = RecvAncillaryBuffer::new(&mut space);
-        if recvmsg(from, &mut [IoSliceMut::new(&mut [0])], &mut control, RecvFlags::CMSG_CLOEXEC)?
-            .bytes
-            == 0
-        {
+        let flags = RecvFlags::CMSG_CLOEXEC;
+        if recvmsg(from, &mut [IoSliceMut::new(&mut [0])], &mut control, flags)?.bytes == 0 {
             return Ok(all);
         }
         for message in control.drain() {

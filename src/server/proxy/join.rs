@@ -47,10 +47,9 @@ pub fn set_up(
     http: Option<&str>,
 ) -> Result<(), EnrolmentError> {
     let listen = Vec::from_iter(listen.iter().flat_map(|list| split_list(list)));
-    listen
-        .iter()
-        .try_for_each(|address| address.parse::<DurusAddress>().map(drop))
-        .or_else(|why| refuse(format!("--listen: {why}")))?;
+    for address in &listen {
+        address.parse::<DurusAddress>().or_else(|why| refuse(format!("--listen: {why}")))?;
+    }
     if let Some(token) = token.filter(|token| !has_redeemed(home, token)) {
         redeem(home, token)?;
     }
@@ -73,14 +72,10 @@ fn write_configuration(
         text.parse().or_else(|why| refuse(format!("{}: {why}", path.display())))?;
     let note = home.note()?;
     table.insert("nodes".into(), note.nodes.clone().into());
-    table.insert(
-        "members_file".into(),
-        home.path().join("members").to_string_lossy().as_ref().into(),
-    );
-    table.insert(
-        "tls".into(),
-        Value::try_from(home.raw_tls()).or_else(|why| refuse(why.to_string()))?,
-    );
+    let members_file = home.path().join("members");
+    table.insert("members_file".into(), members_file.to_string_lossy().as_ref().into());
+    let tls = Value::try_from(home.raw_tls()).or_else(|why| refuse(why.to_string()))?;
+    table.insert("tls".into(), tls);
     if let Value::Table(ports) = table.entry("listen").or_insert_with(|| Table::new().into()) {
         ports.extend(http.map(|http| ("http".to_owned(), http.into())));
         let usual = |port| vec![joined(LOOPBACK, port)];
@@ -89,12 +84,9 @@ fn write_configuration(
         } else if text.is_empty() {
             // The usual port belongs to a member on this host, even while that member is stopped.
             let member = note.own_address.map(|own| joined(&own.to_string(), PEER_PORT));
-            let first = Some(DURUS_PORT)
-                .filter(|_| member.is_none_or(|member| !note.nodes.contains(&member)));
-            ports.insert(
-                "durus".into(),
-                usual(free_port(first.into_iter().chain(PROXY_PORTS), usual)).into(),
-            );
+            let has_member = member.is_some_and(|member| note.nodes.contains(&member));
+            let candidates = (!has_member).then_some(DURUS_PORT).into_iter().chain(PROXY_PORTS);
+            ports.insert("durus".into(), usual(free_port(candidates, usual)).into());
         }
     }
     home.write_configuration(&table.to_string())

@@ -41,7 +41,7 @@ struct MembersJson {
 }
 
 /// The file in which a proxy remembers learned members. Its contents are used only if they were stored for the same
-/// configured nodes, `listed`.
+/// configured nodes, `configured_node_addresses`.
 #[derive(Clone)]
 pub struct MembersFile {
     path: PathBuf,

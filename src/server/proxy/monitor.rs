@@ -144,11 +144,8 @@ impl ProxyStatusServer {
             }
             tokio::time::sleep(READY_POLL).await;
         }
-        outln!(
-            "Ready: the proxy serves {} on {}.",
-            printable(&cluster),
-            printable(&self.listeners.join(", "))
-        );
+        let listeners = printable(&self.listeners.join(", "));
+        outln!("Ready: the proxy serves {} on {listeners}.", printable(&cluster));
     }
 
     pub fn pages(self: Arc<Self>) -> Router {

@@ -48,10 +48,8 @@ impl Iterator for Answers {
     fn next(&mut self) -> Option<Self::Item> {
         while self.outstanding > 0 {
             self.outstanding -= 1;
-            match self
-                .receiver
-                .recv_timeout(self.deadline.saturating_duration_since(Instant::now()))
-            {
+            let patience = self.deadline.saturating_duration_since(Instant::now());
+            match self.receiver.recv_timeout(patience) {
                 Ok(None) => {}
                 Ok(answer) => return answer,
                 Err(_) => return Some(Err(NO_ANSWER.to_owned())),
@@ -91,7 +89,6 @@ fn listens_on(report: &ProxyStatusReport, address: &str) -> bool {
     report.listeners.iter().any(|own| own == address || own.ends_with(&format!("({address})")))
 }
 
-/// The report of the proxy with this process id, if it answers.
 pub(super) fn report_of(pid: u32) -> Option<ProxyStatusReport> {
     Answers::of(sockets()).flatten().map(|(report, _)| report).find(|report| report.pid == pid)
 }

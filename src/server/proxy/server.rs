@@ -29,21 +29,19 @@ use crate::net::admission::IpAllowlistFilter;
 use crate::net::bind::BoundDurusListener;
 use crate::net::certificate::CertificateWatch;
 use crate::net::sockets::{ShutdownReceiver, ShutdownSender};
-use crate::net::{ServeError, activation, bind};
+use crate::net::{ServeError, activation, bind, no_thread};
 use crate::node::admin::admin_gateway::AdminGateway;
 use crate::node::admin::http_port::HttpPort;
 use crate::node::clients::connections::{CloseCause, ReplyBatcher, SharedClientState};
-use crate::node::clients::durus_listener;
-use crate::node::clients::durus_listener::ListenerAccessRules;
-use crate::node::clients::limits::{LimitHitCounters, provide_files};
+use crate::node::clients::durus_listener::{self, ListenerAccessRules};
+use crate::node::clients::limits::{LimitHitCounters, fit_to_open_files};
 use crate::node::clients::proxy_link::{Outbox, ProxyLinks};
 use crate::node::datadir::identity::{IdentityError, new_boot};
 use crate::node::peers::hello::HelloError;
 use crate::node::recording::end_on_panic;
-use crate::node::server;
-use crate::node::server::{BUSY_POLL_US, CoreInputChannel};
+use crate::node::server::{self, BUSY_POLL_US, CoreInputChannel};
 use crate::outln;
-use crate::runtime::reactor::InputSender;
+use crate::runtime::reactor::{InputSender, Reactor};
 use crate::runtime::run_loop::{ActionSink, Clock, Machine};
 use crate::runtime::systemd::Watchdog;
 use crate::runtime::{STOP_WITHIN, run_loop, systemd};
@@ -90,6 +88,44 @@ struct ProxyDriver {
     unreported: UnreportedProxyMetrics,
     has_local_reads: bool,
     trouble: TroubleReporter,
+}
+
+impl ProxyDriver {
+    fn new(
+        config: &mut ProxyConfig,
+        name: String,
+        dialer: Arc<Dialer>,
+        inherited: Option<&InheritedProxyState>,
+        log: &Logger,
+    ) -> Result<ProxyDriver, ProxyError> {
+        let trouble = TroubleReporter::new(name.clone());
+        let mut proxy = core(config, name, inherited, log)?;
+        if let Some(learned) = MembersFile::of(config).and_then(|file| file.read(log)) {
+            proxy.remember(learned.origin, learned.addresses);
+        }
+        let has_local_reads = config.max_staleness.is_some();
+        Ok(ProxyDriver { proxy, dialer, unreported: Default::default(), has_local_reads, trouble })
+    }
+
+    /// Runs the core, and continues after each handover that fails.
+    fn run_until_exit(
+        &mut self,
+        reactor: &mut Reactor,
+        outlets: &mut ProxyActionDispatcher,
+        signals: &ReloadSafeSignals,
+        log: &Logger,
+    ) -> Result<(), ServeError> {
+        let clock = Clock::start();
+        let observer = &mut Observer::of_proxy(self.unreported.clone());
+        let status = "running; `packmaster proxy status` shows its nodes";
+        let watchdog = &mut Watchdog::start(status).map_err(no_thread)?;
+        while let Some(RunLoopExit::Handover) = signals.receive_during(|| {
+            run_loop::run(self, clock, reactor, observer, watchdog, log, outlets)
+        }) {
+            outlets.handover.carry_out(&mut self.proxy, signals);
+        }
+        Ok(())
+    }
 }
 
 impl Machine for ProxyDriver {
@@ -157,34 +193,15 @@ pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyEr
     if let (Some(home), TransportSecurity::Tls { keys, .. }) = (home, &guard) {
         let keys = keys.clone();
         let log = log.clone();
-        let keeping = std::thread::Builder::new()
-            .name("certificate".into())
-            .spawn(move || renewal::keep(&home, &keys, &log));
-        keeping.map_err(|source| ServeError::Start { what: "a thread", source })?;
+        let thread = std::thread::Builder::new().name("certificate".into());
+        thread.spawn(move || renewal::keep(&home, &keys, &log)).map_err(no_thread)?;
     }
     reactor.set_busy_poll(Duration::from_micros(config.busy_poll_us.unwrap_or(BUSY_POLL_US)));
-    let trouble = TroubleReporter::new(name.clone());
-    let mut proxy = core(&mut config, name, inherited.as_ref(), log)?;
-    let members_file = MembersFile::of(&config);
-    if let Some(LearnedMembers { origin, addresses }) =
-        members_file.as_ref().and_then(|file| file.read(log))
-    {
-        proxy.remember(origin, addresses);
-    }
     let dialer = Dialer::new(guard, cluster.clone(), log.clone());
-    let unreported = UnreportedProxyMetrics::default();
-    let has_local_reads = config.max_staleness.is_some();
-    let mut driven = ProxyDriver {
-        proxy,
-        dialer: dialer.clone(),
-        unreported: unreported.clone(),
-        has_local_reads,
-        trouble,
-    };
+    let mut driver = ProxyDriver::new(&mut config, name, dialer.clone(), inherited.as_ref(), log)?;
     let wiring = ProxyResources {
         config,
         dialer,
-        members_file,
         has_console,
         cluster,
         to_core,
@@ -193,23 +210,7 @@ pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyEr
         log: log.clone(),
     };
     let mut outlets = runtime.block_on(wiring.open(passed, inherited.unwrap_or_default()))?;
-    let clock = Clock::start();
-    let mut observer = Observer::of_proxy(unreported);
-    let mut watchdog = Watchdog::start("running; `packmaster proxy status` shows its nodes")
-        .map_err(|source| ServeError::Start { what: "a thread", source })?;
-    while let Some(RunLoopExit::Handover) = signals.receive_during(|| {
-        run_loop::run(
-            &mut driven,
-            clock,
-            &mut reactor,
-            &mut observer,
-            &mut watchdog,
-            log,
-            &mut outlets,
-        )
-    }) {
-        outlets.handover.carry_out(&mut driven.proxy, &signals);
-    }
+    driver.run_until_exit(&mut reactor, &mut outlets, &signals, log)?;
     systemd::stopping("closing the last connections");
     drain.give();
     stop.give();
@@ -255,9 +256,7 @@ fn core(
     {
         warn!(log, "{}", text);
     }
-    let tls_listeners = config.listeners.iter().filter(|listener| listener.tls.is_some()).count();
-    config.limits.clients.clients_max =
-        provide_files(config.limits.clients.clients_max, tls_listeners, log);
+    fit_to_open_files(&mut config.limits, &config.listeners, log);
     let setup = Setup {
         id: new_boot()?,
         name,
@@ -299,10 +298,8 @@ fn guard(
 ) -> Result<(TransportSecurity, String, Option<CertificateWatch>), ProxyError> {
     let ProxyConfig { cluster, listeners, http, tls, .. } = config;
     let Some(files) = tls else {
-        let mut ports = listeners
-            .iter()
-            .flat_map(|listener| &listener.tls)
-            .chain(http.iter().flat_map(|(_, rules)| &rules.tls));
+        let http_files = http.iter().flat_map(|(_, rules)| &rules.tls);
+        let mut ports = listeners.iter().flat_map(|listener| &listener.tls).chain(http_files);
         if cluster.is_none() && ports.any(|files| files.ca.is_some()) {
             return Err(ProxyError::NoCluster);
         }
@@ -313,18 +310,14 @@ fn guard(
     if own.role != Role::Proxy {
         return Err(ProxyError::Certificate(HelloError::NotProxy(own).into()));
     }
-    Ok((
-        TransportSecurity::Tls { keys, also_plain: false },
-        cluster.clone().unwrap_or(own.cluster),
-        Some(watch),
-    ))
+    let guard = TransportSecurity::Tls { keys, also_plain: false };
+    Ok((guard, cluster.clone().unwrap_or(own.cluster), Some(watch)))
 }
 
 /// What a proxy needs to open its listeners and links.
 struct ProxyResources {
     config: ProxyConfig,
     dialer: Arc<Dialer>,
-    members_file: Option<MembersFile>,
     /// `join` has set this proxy up, so the proxy prints a line when it is ready.
     has_console: bool,
     cluster: String,
@@ -349,14 +342,8 @@ impl ProxyResources {
             all.push((bind::inherited(name, socket)?, rules.unwrap_or_default()));
         }
         if all.is_empty() {
-            all = durus_listener::bind_all(
-                (&config.durus, &config.listeners),
-                passed,
-                &config.unix,
-                cluster,
-                log,
-            )
-            .await?;
+            let addresses = (&config.durus[..], &config.listeners[..]);
+            all = durus_listener::bind_all(addresses, passed, &config.unix, cluster, log).await?;
         }
         if all.is_empty() {
             Err(ProxyError::NoListener)
@@ -371,17 +358,8 @@ impl ProxyResources {
         mut inherited: InheritedProxyState,
     ) -> Result<ProxyActionDispatcher, ProxyError> {
         let bound = self.bind(passed, &mut inherited).await?;
-        let ProxyResources {
-            config,
-            dialer,
-            members_file,
-            has_console,
-            cluster,
-            to_core,
-            draining,
-            stopped,
-            log,
-        } = self;
+        let ProxyResources { config, dialer, cluster, to_core, draining, stopped, log, .. } = self;
+        let members_file = MembersFile::of(&config);
         let limits = LimitHitCounters::new(&config.limits, log.clone());
         let admission = Arc::new(IpAllowlistFilter::new(&config.allow, log.clone()));
         let gateway = AdminGateway::new(to_core.clone());
@@ -406,7 +384,7 @@ impl ProxyResources {
         monitor
             .listen(new_boot()?, handover.clone())
             .map_err(|source| ServeError::Start { what: "to listen for `proxy status`", source })?;
-        if has_console {
+        if self.has_console {
             tokio::spawn(monitor.clone().announce_ready(cluster.clone()));
         }
         if let Some((address, rules)) = &config.http {
@@ -423,37 +401,21 @@ impl ProxyResources {
         tokio::spawn(members::keep_links(news, dialer, links.clone()));
         let mut listeners = JoinSet::new();
         for (bound, rules) in bound {
-            let its = inherited
-                .clients
-                .extract_if(.., |(listener, _)| *listener == bound.name)
-                .map(|(_, client)| client)
-                .collect();
-            listeners.spawn(durus_listener::accept(
-                port.clone(),
-                bound,
-                rules,
-                its,
-                draining.clone(),
-            ));
+            let own = inherited.clients.extract_if(.., |(listener, _)| *listener == bound.name);
+            let clients = own.map(|(_, client)| client).collect();
+            let until = draining.clone();
+            listeners.spawn(durus_listener::accept(port.clone(), bound, rules, clients, until));
         }
         let clients = ReplyBatcher::new(port.clients.clone(), to_core.clone());
         tokio::spawn(async move {
             draining.seen().await;
             to_core.put(Input::Stop);
         });
-        Ok(ProxyActionDispatcher {
-            clients,
-            links: Outbox::new(links),
-            learned,
-            gateway,
-            listeners,
-            handover,
-            log,
-        })
+        let links = Outbox::new(links);
+        Ok(ProxyActionDispatcher { clients, links, learned, gateway, listeners, handover, log })
     }
 }
 
-/// Why the run loop returns.
 enum RunLoopExit {
     Handover,
     End,

@@ -87,16 +87,14 @@ fn reload_one(
     mut stream: UnixStream,
 ) -> Result<ProxyStatusReport, String> {
     let mut why = String::new();
-    let asked =
-        stream.set_read_timeout(Some(RELOADED_WITHIN)).and_then(|()| stream.write_all(&[RELOAD]));
-    asked
+    stream
+        .set_read_timeout(Some(RELOADED_WITHIN))
+        .and_then(|()| stream.write_all(&[RELOAD]))
         .and_then(|()| stream.take(ANSWER_BYTES_MAX).read_to_string(&mut why))
         .map_err(|error| format!("does not answer: {error}"))?;
     if !why.is_empty() {
-        return Err(format!(
-            "continues unchanged: {}",
-            Vec::from_iter(why.lines().map(printable)).join("\n")
-        ));
+        let why = Vec::from_iter(why.lines().map(printable)).join("\n");
+        return Err(format!("continues unchanged: {why}"));
     }
     let began = Instant::now();
     while began.elapsed() < RELOADED_WITHIN {
@@ -145,9 +143,9 @@ fn text(report: &ProxyStatusReport) -> String {
         && !status.draining
     {
         // The proxy's certificate does not allow it to read the cluster's status.
-        lines.push(match node.name.as_ref().filter(|_| certificate_days_left.is_some()) {
-            Some(name) => format!("next    packmaster status  # on the host of {name}"),
-            None => format!("next    packmaster ctl status --node {}", quoted(&node.address)),
+        lines.push(match (&node.name, certificate_days_left) {
+            (Some(name), Some(_)) => format!("next    packmaster status  # on the host of {name}"),
+            _ => format!("next    packmaster ctl status --node {}", quoted(&node.address)),
         });
     }
     if status.other_cluster || status.nodes.iter().any(|node| node.state == "in another cluster") {
@@ -171,10 +169,9 @@ fn text(report: &ProxyStatusReport) -> String {
             "reads   see the state in which their transaction began, for {limit} (snapshot_reads)"
         )
     }));
-    lines.extend(
-        certificate_days_left
-            .map(|days| format!("tls     days until the certificate expires: {days}")),
-    );
+    if let Some(days) = certificate_days_left {
+        lines.push(format!("tls     days until the certificate expires: {days}"));
+    }
     // Escape the text, since any user of this host can create a socket that poses as a proxy's.
     wrap::labelled(&lines.iter().map(|line| printable(line) + "\n").collect::<String>(), 80)
 }

@@ -70,11 +70,11 @@ fn container() -> Option<Container> {
     } else {
         Path::new("/.dockerenv").exists().then_some(Manager::Docker)?
     };
-    let id = container_id(&read("/proc/self/mountinfo")).filter(|_| manager != Manager::Kubernetes);
-    Some(Container {
-        manager: manager.into(),
-        name: id.unwrap_or_else(crate::config::HostSystemFiles::name),
-    })
+    let name = match container_id(&read("/proc/self/mountinfo")) {
+        Some(id) if manager != Manager::Kubernetes => id,
+        _ => crate::config::HostSystemFiles::name(),
+    };
+    Some(Container { manager: manager.into(), name })
 }
 
 /// Docker and Podman mount /etc/hostname from a directory that is named after the container.

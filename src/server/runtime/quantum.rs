@@ -7,7 +7,6 @@
 
 use std::time::{Duration, Instant};
 
-/// The length of a quantum is the preceding wait divided by this.
 const WAIT_PER_QUANTUM: u32 = 16;
 /// The longest quantum. A commit may have to wait this long, plus one step of the job.
 const QUANTUM_MAX: Duration = Duration::from_millis(1);

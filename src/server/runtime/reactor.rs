@@ -17,7 +17,6 @@ use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token, Waker};
 use packmaster_core::node::io::Input;
 
-/// A round takes no further inputs when it has this many.
 const ROUND_MAX: usize = 256;
 /// Bytes that are read from one socket before the next socket gets its turn.
 const READ_BYTES: usize = 128 << 10;
@@ -98,8 +97,7 @@ impl InputSender {
 
     /// Starts to read a source, after all inputs that were sent before.
     pub fn attach(&self, source: Box<dyn SocketInputSource>) -> AttachedSourceGuard {
-        let id = self.number();
-        self.attach_as(id, source)
+        self.attach_as(self.number(), source)
     }
 
     /// Allocates the id of a source, for callers that need it before the source is attached.
@@ -124,8 +122,8 @@ impl InputSender {
     fn send(&self, queued: QueueEntry) {
         // Fails only if the core has ended, when it no longer matters.
         let _ = self.queue.send(queued);
-        // Pairs with the fence in `Reactor::sleep`: either this thread sees that the core sleeps, or the core sees this
-        // input.
+        // Pairs with the fence in `Reactor::block_for_events`: either this thread sees that the core sleeps, or the
+        // core sees this input.
         fence(Ordering::SeqCst);
         if self.asleep.load(Ordering::Relaxed) && self.asleep.swap(false, Ordering::Relaxed) {
             // Fails only if the core has ended.
@@ -191,9 +189,18 @@ impl IdleAverage {
 /// An attached source, and its readiness.
 struct Registration {
     source: Box<dyn SocketInputSource>,
-    /// The source is in the queue `Reactor::ready`.
+    /// The source is in the queue `Reactor::readable_sources`.
     ready: bool,
     ending: bool,
+}
+
+impl Registration {
+    fn mark_ready(&mut self, id: SourceId, queue: &mut VecDeque<SourceId>) {
+        if !self.ready {
+            self.ready = true;
+            queue.push_back(id);
+        }
+    }
 }
 
 impl Reactor {
@@ -219,9 +226,7 @@ impl Reactor {
             let id = SourceId(event.token().0 as u64);
             if let Some(registration) = self.sources.get_mut(&id) {
                 registration.ending |= event.is_read_closed() || event.is_error();
-                if !std::mem::replace(&mut registration.ready, true) {
-                    self.ready.push_back(id);
-                }
+                registration.mark_ready(id, &mut self.ready);
             }
         }
         self.read(out);
@@ -238,8 +243,8 @@ impl Reactor {
         self.rests.note(began.elapsed());
     }
 
-    /// Polls without sleeping until `busy_poll` has passed since `began`. Returns whether an input or an event has
-    /// arrived.
+    /// Polls without sleeping until `busy_poll_duration` has passed since `began`. Returns whether an input or an event
+    /// has arrived.
     fn look(&mut self, began: Instant, out: &mut Vec<Input>) -> bool {
         while began.elapsed() < self.busy_poll {
             self.poll(Duration::ZERO);
@@ -262,8 +267,7 @@ impl Reactor {
     }
 
     /// Waits for events, then checks the queue, which may hold the cause. Queued inputs precede those of sockets.
-    fn sleep(&mut self, wait: Duration, out: &mut Vec<Input>) {
-        let mut wait = wait;
+    fn sleep(&mut self, mut wait: Duration, out: &mut Vec<Input>) {
         if !wait.is_zero() {
             self.asleep.store(true, Ordering::Relaxed);
             fence(Ordering::SeqCst);
@@ -288,10 +292,8 @@ impl Reactor {
                 Ok(QueueEntry::Attach(id, source)) => self.attach(id, source),
                 Ok(QueueEntry::Detach(id)) => self.detach(id),
                 Ok(QueueEntry::Resume(id)) => {
-                    if let Some(registration) = self.sources.get_mut(&id)
-                        && !std::mem::replace(&mut registration.ready, true)
-                    {
-                        self.ready.push_back(id);
+                    if let Some(registration) = self.sources.get_mut(&id) {
+                        registration.mark_ready(id, &mut self.ready);
                     }
                 }
                 Err(TryRecvError::Empty) => return true,
@@ -303,11 +305,9 @@ impl Reactor {
 
     fn attach(&mut self, id: SourceId, source: Box<dyn SocketInputSource>) {
         let fd = source.fd().as_raw_fd();
-        let registered = self.poll.registry().register(
-            &mut SourceFd(&fd),
-            Token(id.0 as usize),
-            Interest::READABLE,
-        );
+        let token = Token(id.0 as usize);
+        let registered =
+            self.poll.registry().register(&mut SourceFd(&fd), token, Interest::READABLE);
         // The system is out of memory or watches. Without this watch a client would wait forever.
         registered.unwrap_or_else(|error| panic!("watch a socket: {error}"));
         self.sources.insert(id, Registration { source, ready: true, ending: false });

@@ -38,7 +38,7 @@ const POLL_EVERY: Duration = Duration::from_micros(50);
 pub struct DiskSyncActivity {
     started: Instant,
     under_way: AtomicBool,
-    /// When the last sync ended, in microseconds since `started`; 0: there was none.
+    /// When the last sync ended, in microseconds since `created_at`; 0: there was none.
     ended_us: AtomicU64,
     /// Held by the one reader that may work during commits.
     reading: Mutex<()>,

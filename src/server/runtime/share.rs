@@ -9,12 +9,11 @@ use std::time::{Duration, Instant};
 use rustix::time::{ClockId, clock_gettime};
 
 const WINDOW: Duration = Duration::from_secs(1);
-/// A job is starved if it has had less processor time than this within one `WINDOW`.
+/// A job is starved if it has had less processor time than this within one `STARVATION_WINDOW`.
 const STARVED_BELOW: Duration = Duration::from_millis(100);
 /// A turn at normal priority ends after this much processor time, or after one window.
 const TURN: Duration = Duration::from_millis(200);
 
-/// The scheduling priority of a job's thread.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Priority {
     Low,

@@ -61,13 +61,8 @@ impl fmt::Display for StartupStage {
         match *self {
             StartupStage::Preparing => f.write_str("opening the data directory"),
             StartupStage::Passing(pass, done, total) => {
-                write!(
-                    f,
-                    "{}, {} % of {}",
-                    doing(pass),
-                    done.min(total) * 100 / total.max(1),
-                    bytes(total)
-                )
+                let percent = done.min(total) * 100 / total.max(1);
+                write!(f, "{}, {percent} % of {}", doing(pass), bytes(total))
             }
             StartupStage::Waiting(ref text) => f.write_str(text),
         }

@@ -5,7 +5,7 @@
 //! `systemctl start` would not return on the first host before the others had started, nor on a new host before
 //! `ctl member add`.
 //!
-//! Whether the node serves clients is in the status text, which `show_readiness` keeps current.
+//! Whether the node serves clients is in the status text, which `keep_status_text_current` keeps current.
 //!
 //! The watchdog runs only while the run loop does, and only that loop feeds it. So reading a large file may take any
 //! time.
@@ -23,7 +23,6 @@ use tokio::sync::oneshot;
 use crate::system::lock;
 use crate::telemetry::http;
 
-/// How many times the watchdog is fed within its time limit.
 const FEEDS: u32 = 4;
 /// The watchdog's time limit while the process waits. A limit of 0 would mean none, but systemd 239 then lets the
 /// running timer expire.
@@ -51,9 +50,9 @@ pub(crate) async fn show_readiness(ask: impl http::RequestFn, mut ends: oneshot:
         let text = format!("{state}; `packmaster ctl status` shows the cluster").replace('\n', " ");
         // This blocks while systemd does not read. It fails only when the runtime ends.
         let _ = tokio::task::spawn_blocking(move || {
-            if let Some(shown) = lock(&RUNNING).as_mut().filter(|shown| **shown != text) {
+            if let Some(current) = lock(&RUNNING).as_mut().filter(|current| **current != text) {
                 tell(&[Status(&text)]);
-                *shown = text;
+                *current = text;
             }
         })
         .await;
@@ -78,19 +77,15 @@ pub const CANNOT_JOIN: &str = "cannot join yet";
 
 impl StatusKind {
     pub fn of(text: &str) -> StatusKind {
-        let kinds = [
-            (RUNNING_WORD, StatusKind::Running),
-            (CANNOT_START, StatusKind::CannotStart),
-            (CANNOT_JOIN, StatusKind::CannotJoin),
-        ];
-        kinds
-            .into_iter()
-            .find(|(words, _)| text.starts_with(words))
-            .map_or(StatusKind::Other, |(_, kind)| kind)
+        match text {
+            _ if text.starts_with(RUNNING_WORD) => StatusKind::Running,
+            _ if text.starts_with(CANNOT_START) => StatusKind::CannotStart,
+            _ if text.starts_with(CANNOT_JOIN) => StatusKind::CannotJoin,
+            _ => StatusKind::Other,
+        }
     }
 }
 
-/// Reports why the process exits before it has started.
 pub(crate) fn cannot_start(why: &dyn std::fmt::Display) {
     status(&format!("{CANNOT_START}: {why}"));
 }

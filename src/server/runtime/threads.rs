@@ -42,7 +42,6 @@ const PROGRESS_EVERY: Duration = Duration::from_millis(100);
 /// a separate sync for each commit would use most of a processor.
 const YIELDS: usize = 4;
 const SAVE_TABLES_EVERY: Duration = Duration::from_secs(5);
-/// Nice value of a job's thread.
 const JOB_NICE: i32 = 15;
 
 /// A thread with its queue of work.
@@ -75,9 +74,9 @@ impl<T> Worker<T> {
         let (queue, queued) = mpsc::channel();
         let (ending, ended) = mpsc::channel();
         Builder::new().name(name.into()).spawn(move || {
-            let well = work(queued);
+            let has_succeeded = work(queued);
             // Fails if nothing waits for the result.
-            let _ = ending.send(well);
+            let _ = ending.send(has_succeeded);
         })?;
         Ok(Worker { queue, ended })
     }
@@ -113,7 +112,6 @@ pub fn disk(
     Worker::start("disk", work)
 }
 
-/// Work for the Raft log's thread.
 pub enum RaftWork {
     /// Append a record with this number.
     Append(u64, RaftRecord),
@@ -123,23 +121,23 @@ pub enum RaftWork {
 
 /// Appends records to the log durably. After a failure the log refuses further records.
 pub fn raft(mut log: Box<dyn RaftStore>, to_core: InputSender) -> io::Result<Worker<RaftWork>> {
-    let work = move |asked: Receiver<RaftWork>| {
-        let mut well = true;
-        while let Ok(work) = asked.recv() {
+    let work = move |queued: Receiver<RaftWork>| {
+        let mut has_succeeded = true;
+        while let Ok(work) = queued.recv() {
             match work {
                 RaftWork::Append(number, record) => {
                     let result = log.append(&record);
-                    well &= result.is_ok();
+                    has_succeeded &= result.is_ok();
                     to_core.put(Input::RaftDone { number, result });
                 }
                 RaftWork::CheckFiles => {
                     let result = log.keep_names();
-                    well &= result.is_ok();
+                    has_succeeded &= result.is_ok();
                     to_core.put(Input::RaftLooked { result });
                 }
             }
         }
-        well
+        has_succeeded
     };
     Worker::start("raft-log", work)
 }
@@ -148,15 +146,15 @@ pub fn raft(mut log: Box<dyn RaftStore>, to_core: InputSender) -> io::Result<Wor
 /// be saved affects only a later start that looks for damaged blocks.
 pub fn tables(disk: Arc<CheckedDisk>, log: Logger) -> io::Result<Worker<()>> {
     let work = move |wanted: Receiver<()>| {
-        let mut well = true;
+        let mut has_succeeded = true;
         loop {
             let all = match wanted.recv_timeout(SAVE_TABLES_EVERY) {
                 Ok(()) => true,
                 Err(RecvTimeoutError::Timeout) => false,
-                Err(RecvTimeoutError::Disconnected) => return well,
+                Err(RecvTimeoutError::Disconnected) => return has_succeeded,
             };
             if let Err(error) = disk.save_tables(all) {
-                well = false;
+                has_succeeded = false;
                 warn!(log, "cannot save the block checksums of a data file: if the file is damaged at the next start, \
                             this node cannot tell which blocks are affected"; "why" => %error);
             }
@@ -165,7 +163,6 @@ pub fn tables(disk: Arc<CheckedDisk>, log: Logger) -> io::Result<Worker<()>> {
     Worker::start("tables", work)
 }
 
-/// The running jobs.
 pub struct JobThreads {
     disk: Arc<dyn Disk>,
     to_core: InputSender,
@@ -259,7 +256,6 @@ struct RunningJob {
     cancelled: Arc<AtomicBool>,
     pace: JobRateLimiter,
     began: Instant,
-    /// When the progress was last reported to the core.
     reported: Instant,
     /// None until the job has ended. Stays None if the job was cancelled.
     result: Option<Result<JobOutcome, JobError>>,

@@ -29,7 +29,6 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 #[derive(Clone)]
 pub struct AdminGateway(Arc<SharedGatewayState>);
 
-/// The state that all clones of an `AdminGateway` share.
 struct SharedGatewayState {
     to_core: InputSender,
     monitor: OnceLock<Arc<NodeTelemetryState>>,
@@ -57,19 +56,17 @@ impl Drop for RequestGuard {
 
 impl AdminGateway {
     pub fn new(to_core: InputSender) -> AdminGateway {
-        let (monitor, salvage, restore, is_closed, enrolment, durus, names, waiting) =
-            Default::default();
         AdminGateway(Arc::new(SharedGatewayState {
             to_core,
-            monitor,
-            salvage,
-            restore,
-            is_closed,
-            enrolment,
-            durus,
-            names,
+            monitor: OnceLock::new(),
+            salvage: OnceLock::new(),
+            restore: OnceLock::new(),
+            is_closed: AtomicBool::new(false),
+            enrolment: OnceLock::new(),
+            durus: OnceLock::new(),
             next: AtomicU64::new(1),
-            waiting,
+            names: ClientNames::default(),
+            waiting: Mutex::default(),
         }))
     }
 
@@ -78,17 +75,14 @@ impl AdminGateway {
         self.0.monitor.get_or_init(|| monitor);
     }
 
-    /// Sets the handler that answers the requests of `ctl salvage`.
     pub(in crate::node) fn set_salvage(&self, handler: Arc<SalvageHandler>) {
         self.0.salvage.get_or_init(|| handler);
     }
 
-    /// Sets the handler that answers the requests with which `ctl restore` prepares a restore.
     pub(in crate::node) fn set_restore(&self, handler: Arc<RestoreHandler>) {
         self.0.restore.get_or_init(|| handler);
     }
 
-    /// From now on, `enrolment` answers requests about invitations.
     pub(in crate::node) fn set_enrolment(&self, enrolment: Arc<EnrolmentService>) {
         self.0.enrolment.get_or_init(|| enrolment);
     }

@@ -107,10 +107,7 @@ fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> std::io::Result<()
 
 fn take_turns(asker: &CoreClient, directory: &Path, log: &Logger) {
     let backup_file = directory.join(LAST_BACKUP);
-    let mut backup_wall_us = std::fs::read_to_string(&backup_file)
-        .ok()
-        .and_then(|text| text.trim().parse().ok())
-        .unwrap_or(0);
+    let mut backup_wall_us = read_backup_time_us(&backup_file).unwrap_or(0);
     let mut term = None::<Arc<ArchiverAssignment>>;
     let mut reported = None;
     let mut former_term: Option<Arc<ArchiverAssignment>> = None;
@@ -120,7 +117,7 @@ fn take_turns(asker: &CoreClient, directory: &Path, log: &Logger) {
     let mut generation = 0;
     while !asker.gateway.is_closed() {
         let present = term.as_ref().map(|term| term.health.report());
-        let report = present.clone().filter(|_| present != reported);
+        let report = if present == reported { None } else { present.clone() };
         let found = mount.last_result();
         let turn = ArchiveTurn {
             report,
@@ -150,9 +147,8 @@ fn take_turns(asker: &CoreClient, directory: &Path, log: &Logger) {
         let previous = std::mem::replace(&mut generation, std::mem::take(&mut orders.generation));
         if let Some(term) = &term
             && generation != previous
-            && is_space_tight(&*asker.disk, directory)
         {
-            term.has_new_generation.store(true, Ordering::Relaxed);
+            term.on_new_generation();
         }
         believed_time.update(time, Instant::now());
         mount.begin_if_due(&orders, known.as_ref());
@@ -170,9 +166,9 @@ fn take_turns(asker: &CoreClient, directory: &Path, log: &Logger) {
                 Some(former) if former.orders == orders => former.pruning.for_next_term(),
                 _ => PruneState::default(),
             };
-            term = Some(ArchiverAssignment::begin(
-                orders, known, time, pruning, asker, directory, log,
-            ));
+            let new =
+                ArchiverAssignment::begin(orders, known, time, pruning, asker, directory, log);
+            term = Some(new);
         }
         term.iter().for_each(|term| *lock(&term.time) = (time, Instant::now()));
         sleep(pause);
@@ -180,10 +176,8 @@ fn take_turns(asker: &CoreClient, directory: &Path, log: &Logger) {
     term.inspect(|term| term.is_over.store(true, Ordering::Relaxed));
 }
 
-/// Whether less than twice the space for a pack is free, so that the next pack may need the space of older files.
-fn is_space_tight(disk: &dyn Disk, directory: &Path) -> bool {
-    let file_bytes = std::fs::metadata(directory.join(CURRENT)).map_or(0, |file| file.len());
-    disk.free_bytes().is_ok_and(|free_bytes| free_bytes / 2 < disk_space::for_base(file_bytes))
+fn read_backup_time_us(file: &Path) -> Option<u64> {
+    std::fs::read_to_string(file).ok()?.trim().parse().ok()
 }
 
 impl ArchiverAssignment {
@@ -221,6 +215,16 @@ impl ArchiverAssignment {
         term
     }
 
+    /// Requests an update at once if less than twice the space for a pack is free, since the next pack may then need
+    /// the space of older files.
+    fn on_new_generation(&self) {
+        let file = std::fs::metadata(self.directory.join(CURRENT));
+        let pack_bytes = disk_space::for_base(file.map_or(0, |file| file.len()));
+        if self.asker.disk.free_bytes().is_ok_and(|free_bytes| free_bytes / 2 < pack_bytes) {
+            self.has_new_generation.store(true, Ordering::Relaxed);
+        }
+    }
+
     /// Sleeps until `due`. Returns false as soon as the term is over.
     fn rest_until(&self, due: Instant) -> bool {
         while !self.is_over.load(Ordering::Relaxed) && Instant::now() < due {
@@ -229,7 +233,7 @@ impl ArchiverAssignment {
         !self.is_over.load(Ordering::Relaxed)
     }
 
-    /// Like `rest_until`, but also ends with `has_new_generation`.
+    /// Like `sleep_unless_ended`, but also ends with `needs_immediate_upload`.
     fn rest_until_update(&self, due: Instant) -> bool {
         while self.rest_until(due.min(Instant::now() + TURN_EVERY)) {
             if self.has_new_generation.swap(false, Ordering::Relaxed) || Instant::now() >= due {
@@ -327,7 +331,7 @@ struct ArchiveUploader {
     store: Arc<dyn Store>,
     /// Since when this node has been waiting for a node with an older file to take over.
     lacks_since: Option<Instant>,
-    /// When the store was last found to have all of `current`; None after a failure.
+    /// When the store was last found to have all of `archived_generation_and_len`; None after a failure.
     confirmed: Option<Instant>,
     /// The number of objects before the newest folder, as the writer has last counted them.
     older_objects: Option<usize>,
@@ -357,7 +361,7 @@ impl ArchiveUploader {
     /// Updates the archive. Returns whether it has everything that was acknowledged before the call.
     fn update(&mut self, term: &ArchiverAssignment) -> Result<bool> {
         let time = term.time();
-        let asked = UpToDateAt { at: Instant::now(), wall_us: time.wall_us };
+        let up_to_date = UpToDateAt { at: Instant::now(), wall_us: time.wall_us };
         // If the cluster has no master, the status says so.
         let Ok(files) = CommittedDataFiles::list(&term.asker, self.open_file.as_ref()) else {
             return Ok(false);
@@ -373,7 +377,7 @@ impl ArchiveUploader {
         if self.confirmed.is_none() {
             needs_review = is_doubted;
             // Until a majority of the clocks has agreed, the archive does not record the time at which it is current.
-            match self.write_all(term, &files, (time.ages_wall_us > 0).then_some(asked)) {
+            match self.write_all(term, &files, (time.ages_wall_us > 0).then_some(up_to_date)) {
                 Err(error) => {
                     // The writer may still have an older file open.
                     if self.current.is_none_or(|(generation, _)| generation != newest.generation) {
@@ -382,7 +386,7 @@ impl ArchiveUploader {
                     return self.on_failure(term, error);
                 }
                 Ok(false) => return Ok(false),
-                Ok(true) => self.confirmed = Some(asked.at),
+                Ok(true) => self.confirmed = Some(up_to_date.at),
             }
             let older_objects = self.writer.older_objects();
             let before = std::mem::replace(&mut self.older_objects, older_objects);
@@ -394,7 +398,7 @@ impl ArchiveUploader {
             LastTransaction::read(newest.len, |offset, buf| newest.file.read_at(offset, buf))?;
         let seq = last.map_or(0, |last| last.seq.0);
         let had_error =
-            term.health.note_written(&self.writer, newest.generation.0, seq, asked.wall_us);
+            term.health.note_written(&self.writer, newest.generation.0, seq, up_to_date.wall_us);
         term.needs_review.fetch_or(needs_review || had_error, Ordering::Relaxed);
         if had_error || self.current.is_none() {
             info!(term.log, "the archive is up to date"; "url" => &term.orders.url, "seq" => seq);
@@ -408,7 +412,7 @@ impl ArchiveUploader {
         &mut self,
         term: &ArchiverAssignment,
         files: &CommittedDataFiles,
-        asked: Option<UpToDateAt>,
+        up_to_date: Option<UpToDateAt>,
     ) -> Result<bool> {
         let newest = &files.all[0];
         self.writer.expected = term.health.expected();
@@ -416,8 +420,14 @@ impl ArchiveUploader {
             self.finish_older(term, files)?;
         }
         // The archive is read after the files were listed, so a refusal is only certain with a second list.
-        if !self.write(term, files, newest, newest.len, asked)? {
-            return Ok(false);
+        match self.offer(term, files, newest, newest.len, up_to_date) {
+            Ok(WriteOutcome::Undecided) => return Ok(false),
+            Ok(_) => {}
+            Err(WriteError::NeedsRebase(why)) => bail!(
+                "{why}: set archive.url to a new place. Only `serve --restore` with --take-over-archive can continue \
+                 the existing archive"
+            ),
+            Err(error) => return Err(error.into()),
         }
         if std::mem::take(&mut self.writer.takes_over) {
             std::fs::remove_file(term.directory.join(TAKES_OVER))?;
@@ -437,7 +447,6 @@ impl ArchiveUploader {
         Ok(false)
     }
 
-    /// Archives the transactions that only the files of older generations have.
     fn finish_older(
         &mut self,
         term: &ArchiverAssignment,
@@ -487,24 +496,6 @@ impl ArchiveUploader {
         self.offer(term, files, old, end, None).map(|_| Some(last))
     }
 
-    fn write(
-        &mut self,
-        term: &ArchiverAssignment,
-        files: &CommittedDataFiles,
-        file: &DataFile,
-        end: u64,
-        current: Option<UpToDateAt>,
-    ) -> Result<bool> {
-        match self.offer(term, files, file, end, current) {
-            Ok(written) => Ok(written != WriteOutcome::Undecided),
-            Err(WriteError::NeedsRebase(why)) => bail!(
-                "{why}: set archive.url to a new place. Only `serve --restore` with --take-over-archive can continue \
-                 the existing archive"
-            ),
-            Err(error) => Err(error.into()),
-        }
-    }
-
     fn offer(
         &mut self,
         term: &ArchiverAssignment,
@@ -513,19 +504,12 @@ impl ArchiveUploader {
         end: u64,
         current: Option<UpToDateAt>,
     ) -> Result<WriteOutcome, WriteError> {
-        let said = &files.provenance;
-        let held = ReplicaFile {
-            file: file.file.clone(),
-            end,
-            origin: said.origin,
-            copy: 0,
-            archived: None,
-        };
-        let cluster = Some(said.cluster.clone());
+        let provenance = &files.provenance;
+        let file = file.file.clone();
         let update = ArchiveUpdateRequest {
-            held,
-            cluster,
-            rollback: said.rollback,
+            held: ReplicaFile { file, end, origin: provenance.origin, copy: 0, archived: None },
+            cluster: Some(provenance.cluster.clone()),
+            rollback: provenance.rollback,
             current,
             rebase: false,
             is_replaced: false,

@@ -30,7 +30,7 @@ use packmaster_core::admin::authority::running_holders;
 use packmaster_core::admin::model::{NodeStatus, Status};
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{self, AdminRequest, Outcome};
-use packmaster_proto::control::ClockReading;
+use packmaster_proto::control::{ClockReading, OddityKind};
 pub(super) use removal::remove_member;
 pub(super) use requests::answer_administrator;
 use slog::Logger;
@@ -53,10 +53,10 @@ pub(crate) struct EnrolmentService {
     home: EnrolmentDirectory,
     keys: Arc<ReloadableTlsCredentials>,
     issuer: Mutex<Issuer>,
-    /// The node's peer port is on loopback, and also accepts `host_users` without TLS.
+    /// The node's peer port is on loopback, and also accepts `local_user_roles` without TLS.
     is_private: AtomicBool,
     pub(in crate::node) host_users: CtlSocketConfig,
-    /// The peer address in the configuration. `moved_to` has the new one if it has changed since the start.
+    /// The peer address in the configuration. `new_peer_address` has the new one if it has changed since the start.
     configured_peer: String,
     moved_to: Mutex<Option<String>>,
     /// For each member's id: the hash of this node's ledger when the two were last merged.
@@ -71,7 +71,7 @@ pub(crate) struct EnrolmentService {
     clocks: Mutex<Vec<ClockReading>>,
     refused_handshakes: Mutex<refusals::RefusedHandshakes>,
     moves: (mpsc::Sender<Move>, tokio::sync::Mutex<mpsc::Receiver<Move>>),
-    /// Held while an order is carried out. `refusing` is held while a wrong token waits for its refusal.
+    /// Held while an order is carried out. `refusal_delay_lock` is held while a wrong token waits for its refusal.
     ordering: tokio::sync::Mutex<()>,
     refusing: tokio::sync::Mutex<()>,
     log: Logger,
@@ -84,11 +84,8 @@ impl EnrolmentService {
         guard: &TransportSecurity,
         log: &Logger,
     ) -> Result<Option<Arc<EnrolmentService>>> {
-        let (Some(home), TransportSecurity::Tls { keys, .. }) =
-            (EnrolmentDirectory::of_node(config), guard)
-        else {
-            return Ok(None);
-        };
+        let Some(home) = EnrolmentDirectory::of_node(config) else { return Ok(None) };
+        let TransportSecurity::Tls { keys, .. } = guard else { return Ok(None) };
         let is_on_loopback =
             config.listen.peer.parse().is_ok_and(|address: SocketAddr| address.ip().is_loopback());
         let (sender, receiver) = mpsc::channel(1);
@@ -155,9 +152,8 @@ impl EnrolmentService {
 }
 
 async fn ask_core(gateway: &AdminGateway, asked_by: &str, verb: Verb) -> Result<bytes::Bytes> {
-    let reply = gateway
-        .ask_core(AdminRequest { id: 1, asked_by: asked_by.to_owned(), verb: Some(verb) })
-        .await;
+    let request = AdminRequest { id: 1, asked_by: asked_by.to_owned(), verb: Some(verb) };
+    let reply = gateway.ask_core(request).await;
     if reply.outcome() == Outcome::Done {
         Ok(reply.json)
     } else {
@@ -174,17 +170,19 @@ fn others(status: &Status) -> impl Iterator<Item = &NodeStatus> {
     status.nodes.iter().filter(|node| node.name != status.answered_by)
 }
 
-/// The other members that answer and have the CA key.
+fn refusing_members(status: &Status) -> impl Iterator<Item = &NodeStatus> {
+    let silent = others(status).filter(|node| !node.answering);
+    silent.filter(|node| node.disbelieved.iter().any(|oddity| oddity.is(OddityKind::TurnsAway)))
+}
+
 fn other_holders(status: &Status) -> impl Iterator<Item = &NodeStatus> {
     running_holders(status).filter(|node| node.name != status.answered_by)
 }
 
 /// The name in a member's certificate, which stays when the member is renamed.
 fn certified_name(node: &NodeStatus) -> &str {
-    node.certificate
-        .as_ref()
-        .and_then(|certificate| certificate.name.as_deref())
-        .unwrap_or(&node.name)
+    let certificate = node.certificate.as_ref();
+    certificate.and_then(|certificate| certificate.name.as_deref()).unwrap_or(&node.name)
 }
 
 /// The peer addresses of all members, those with the CA key first.

@@ -57,21 +57,18 @@ pub(super) struct CommittedDataFiles {
 impl CommittedDataFiles {
     /// Lists and opens the files. `known` is a file from an earlier list, which need not be opened again.
     pub fn list(
-        asker: &CoreClient,
+        core_client: &CoreClient,
         known: Option<&DataFile>,
     ) -> Result<CommittedDataFiles, ReplicaError> {
-        let reply = asker.ask(Verb::ListFiles(ListFiles::default()))?;
+        let reply = core_client.ask(Verb::ListFiles(ListFiles::default()))?;
         let provenance = Provenance::from(reply.provenance.unwrap_or_default());
-        let disk = &asker.disk;
+        let disk = &core_client.disk;
         let names = disk.list()?;
         let mut all = Vec::new();
         let current = reply.files.first().cloned().unwrap_or_default();
         // The core looks for older files only now and then.
-        let bases = provenance
-            .bases
-            .iter()
-            .rev()
-            .skip_while(|base| base.generation.0 != u64::from(current.id));
+        let newest_first = provenance.bases.iter().rev();
+        let bases = newest_first.skip_while(|base| base.generation.0 != u64::from(current.id));
         for (nth, base) in bases.enumerate() {
             let generation = base.generation;
             let base_hash = base.base_hash;
@@ -96,9 +93,8 @@ impl CommittedDataFiles {
             }
         }
         if all.is_empty() {
-            return Err(ReplicaError::Refused(
-                "the current file is not in the data directory".into(),
-            ));
+            let why = "the current file is not in the data directory";
+            return Err(ReplicaError::Refused(why.into()));
         }
         Ok(CommittedDataFiles { all, provenance })
     }

@@ -90,11 +90,8 @@ async fn watch(
         } else {
             None
         };
-        for event in events.step(
-            &status,
-            &history.map(|history| history.decisions).unwrap_or_default(),
-            clock.now(),
-        ) {
+        let decisions = history.map(|history| history.decisions).unwrap_or_default();
+        for event in events.step(&status, &decisions, clock.now()) {
             for (_, queue) in queues.iter().filter(|(on, _)| on.contains(&event.event)) {
                 // Fails only while the node stops.
                 let _ = queue.send(event.clone());
@@ -129,14 +126,8 @@ async fn serve(
 }
 
 async fn deliver(hook: &Hook, event: &Event, log: &Logger) -> NoteHook {
-    let code = event.problem.as_ref().map(|problem| format!(" {}", problem.code));
-    let about = format!(
-        "{} for {}{} {}",
-        hook.name,
-        event.event.name(),
-        code.unwrap_or_default(),
-        event.state
-    );
+    let code = event.problem.as_ref().map_or(String::new(), |problem| format!(" {}", problem.code));
+    let about = format!("{} for {}{code} {}", hook.name, event.event.name(), event.state);
     let mut attempt = 1;
     let mut retry = RETRY;
     loop {
@@ -147,14 +138,12 @@ async fn deliver(hook: &Hook, event: &Event, log: &Logger) -> NoteHook {
         let output = String::from_utf8_lossy(&output).trim().escape_debug().to_string();
         warn!(log, "an attempt of a hook has failed"; "why" => %why, "output" => output);
         if attempt > u32::from(hook.retries) {
-            return NoteHook {
-                failed: true,
-                text: format!("{about}: {why}; not repeated after attempt {attempt}"),
-            };
+            let text = format!("{about}: {why}; not repeated after attempt {attempt}");
+            return NoteHook { failed: true, text };
         }
-        let asked = if let AttemptError::Status(_, pause) = why { pause } else { Duration::ZERO };
-        sleep(retry.pause.max(asked)).await;
-        attempt = attempt + 1;
+        let pause = if let AttemptError::Status(_, pause) = why { pause } else { Duration::ZERO };
+        sleep(retry.pause.max(pause)).await;
+        attempt += 1;
         retry = retry.doubled();
     }
 }

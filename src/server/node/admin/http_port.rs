@@ -49,17 +49,12 @@ impl HttpPort {
         admission: Arc<IpAllowlistFilter>,
         log: &Logger,
     ) -> Result<HttpPort, ServeError> {
-        let rules = rules.clone();
+        let callers = AcceptedCallerKind::Administrators;
         Ok(HttpPort {
             listener: bind::tcp("listen.http", address).await?,
             places: UnknownConnectionSlots::default(),
-            tls: tls_port::open(
-                rules.tls.as_ref(),
-                AcceptedCallerKind::Administrators,
-                cluster,
-                log,
-            )?,
-            rules,
+            tls: tls_port::open(rules.tls.as_ref(), callers, cluster, log)?,
+            rules: rules.clone(),
             handshakes: JoinSet::new(),
             admission,
             log: log.clone(),
@@ -91,18 +86,18 @@ impl HttpPort {
         };
         let admission = self.admission.clone();
         self.handshakes.spawn(async move {
-            let whom = from.to_string();
-            let (socket, shown) =
-                tls_port::handshake(&tls, stream, &mut place, (&admission, PortKind::Http), &whom)
+            let caller = from.to_string();
+            let (socket, identity) =
+                tls_port::handshake(&tls, stream, &mut place, (&admission, PortKind::Http), &caller)
                     .await?;
             let certificate = socket.peer_certificate();
             let ends = Box::pin(async move {
                 tokio::select! {
                     _ = place => {}
-                    why = tls.until_refused(certificate) => admission.deny(PortKind::Http, &whom, &why),
+                    why = tls.until_refused(certificate) => admission.deny(PortKind::Http, &caller, &why),
                 }
             });
-            Some((HttpStream::new(socket, is_listed || shown.is_some(), ends), from))
+            Some((HttpStream::new(socket, is_listed || identity.is_some(), ends), from))
         });
         None
     }
@@ -147,7 +142,6 @@ impl Connected<IncomingStream<'_, HttpPort>> for HttpClientPrivilege {
     }
 }
 
-/// One connection of the HTTP port.
 pub struct HttpStream {
     stream: MaybeTlsStream,
     is_administrator: bool,
@@ -174,11 +168,6 @@ impl HttpStream {
             Ok(())
         }
     }
-
-    /// Restarts the idle timer after a write. Reads do not count, or an endless request would keep its connection.
-    fn moves(&mut self) {
-        self.idle.as_mut().reset(Instant::now() + IDLE);
-    }
 }
 
 impl AsyncRead for HttpStream {
@@ -202,7 +191,8 @@ impl AsyncWrite for HttpStream {
         self.may_stay(task)?;
         let written = Pin::new(&mut self.stream).poll_write(task, bytes);
         if written.is_ready() {
-            self.moves();
+            // Reads do not restart the timer, or an endless request would keep its connection.
+            self.idle.as_mut().reset(Instant::now() + IDLE);
         }
         written
     }

@@ -18,7 +18,6 @@ use super::files::CoreClient;
 use crate::disk::private::create_file;
 use crate::system::lock;
 
-/// An upload fails when fewer than this many bytes of the disk are free.
 const FREE_BYTES_MIN: u64 = 256 << 20;
 /// The results of this many plans are kept, for administrators who ask at the same time.
 const PLANS_MAX: usize = 4;
@@ -41,24 +40,24 @@ impl RestoreHandler {
     }
 
     /// Starts computing the plan, unless another one is in progress. The reply has no JSON until the plan is done.
-    pub fn plan(self: &Arc<Self>, asked: PlanRestore, gateway: &AdminGateway) -> AdminReply {
+    pub fn plan(self: &Arc<Self>, request: PlanRestore, gateway: &AdminGateway) -> AdminReply {
         let mut plans = lock(&self.plans);
-        if let Some((_, Some(reply))) = plans.iter().find(|(number, _)| *number == asked.plan) {
+        if let Some((_, Some(reply))) = plans.iter().find(|(number, _)| *number == request.plan) {
             return reply.clone();
         }
         if plans.last().is_none_or(|(_, reply)| reply.is_some()) {
             if plans.len() == PLANS_MAX {
                 plans.remove(0);
             }
-            plans.push((asked.plan, None));
+            plans.push((request.plan, None));
             let handler = self.clone();
-            let asker = CoreClient {
+            let core_client = CoreClient {
                 gateway: gateway.clone(),
                 runtime: Handle::current(),
                 disk: self.disk.clone(),
             };
             tokio::task::spawn_blocking(move || {
-                let reply = match plan::make(asked.state, &asker) {
+                let reply = match plan::make(request.state, &core_client) {
                     Ok(plan) => data_reply(0, &plan),
                     Err(why) if why.is::<plan::StateTooOld>() => AdminReply {
                         refusal_code: RefusalCode::StateTooOld.into(),

@@ -28,8 +28,7 @@ use super::limits::{self, ClientConnectionQuota, LimitHitCounters};
 use crate::net::admission::IpAllowlistFilter;
 use crate::net::bind::ClientSocket;
 use crate::net::sockets::ShutdownReceiver;
-use crate::runtime::reactor;
-use crate::runtime::reactor::{InputSender, ReadStatus, SocketInputSource, SourceId};
+use crate::runtime::reactor::{self, InputSender, ReadStatus, SocketInputSource, SourceId};
 use crate::system::lock;
 
 /// Short answers are collected up to this length in bytes and sent with one write.
@@ -45,13 +44,11 @@ pub struct ClientConnectionTable(Arc<Mutex<HashMap<ConnId, ClientConnectionHandl
 
 /// The handle through which the core's thread sends to one client's connection.
 struct ClientConnectionHandle {
-    /// The name of its listener.
     listener: Arc<str>,
     queue: UnboundedSender<WriteQueueItem>,
     unsent: Arc<SendBacklogMeter>,
     stream: Arc<ClientSocket>,
     source: SourceId,
-    /// The core wants no more input from this client at present.
     unread: Arc<AtomicBool>,
 }
 
@@ -60,10 +57,9 @@ struct ClientConnectionHandle {
 struct SendBacklogMeter {
     bytes: AtomicUsize,
     bytes_max: usize,
-    /// The core has asked to be notified when no data is left.
     drain_asked: AtomicBool,
-    /// The client uses more memory than allowed; the reason is in `full_why`. Its connection is closed without sending
-    /// the rest.
+    /// The client uses more memory than allowed; the reason is in `overflow_reason`. Its connection is closed without
+    /// sending the rest.
     full: Notify,
     full_why: OnceLock<String>,
 }
@@ -82,7 +78,6 @@ impl SendBacklogMeter {
     }
 }
 
-/// An item in the queue of a connection's writing task.
 enum WriteQueueItem {
     Data(Bytes),
     /// Closes the connection after all earlier data was sent.
@@ -126,7 +121,6 @@ impl ClientConnectionHandle {
     }
 }
 
-/// The remainder of `parts` after the first `written` bytes.
 fn unwritten(parts: Vec<Bytes>, mut written: usize) -> impl Iterator<Item = Bytes> {
     parts.into_iter().filter_map(move |mut part| {
         let gone = written.min(part.len());
@@ -172,7 +166,6 @@ impl ReplyBatcher {
         }
     }
 
-    /// Sets whether to read more from the client.
     pub fn read(&mut self, conn: ConnId, on: bool) {
         if let Some(client) = lock(&self.clients.0).get(&conn) {
             client.unread.store(!on, Ordering::Relaxed);
@@ -212,11 +205,9 @@ impl ClientConnectionTable {
     /// The clients with output that has not yet been written to the socket.
     pub fn unflushed(&self) -> HashSet<ConnId> {
         let table = lock(&self.0);
-        table
-            .iter()
-            .filter(|(_, client)| client.unsent.bytes.load(Ordering::SeqCst) > 0)
-            .map(|(conn, _)| *conn)
-            .collect()
+        let behind =
+            table.iter().filter(|(_, client)| client.unsent.bytes.load(Ordering::SeqCst) > 0);
+        behind.map(|(conn, _)| *conn).collect()
     }
 
     /// The socket of a connection, and the name of its listener.
@@ -238,7 +229,6 @@ impl ClientConnectionTable {
     }
 }
 
-/// The state that all connections of Durus clients share.
 pub struct SharedClientState {
     pub names: super::client_names::ClientNames,
     pub clients: ClientConnectionTable,
@@ -255,7 +245,7 @@ pub struct SharedClientState {
     /// Counts clients inherited from the previous program that do not fit into `quota`.
     pub(in crate::node) surplus: ClientConnectionQuota,
     pub accepted: AtomicU64,
-    /// Listeners accept only while they hold this for reading. `interrupt` makes them release it.
+    /// Listeners accept only while they hold this for reading. `accept_interrupt` makes them release it.
     pub(in crate::node) accepting: RwLock<()>,
     pub(in crate::node) interrupt: Notify,
     pub admission: Arc<IpAllowlistFilter>,
@@ -263,7 +253,7 @@ pub struct SharedClientState {
 
 impl SharedClientState {
     pub fn new(
-        taken: &packmaster_core::durus::Limits,
+        client_limits: &packmaster_core::durus::Limits,
         names: super::client_names::ClientNames,
         limits: Arc<LimitHitCounters>,
         admission: Arc<IpAllowlistFilter>,
@@ -274,10 +264,11 @@ impl SharedClientState {
         Arc::new(SharedClientState {
             names,
             clients: ClientConnectionTable::default(),
-            quota: ClientConnectionQuota::new(taken.clients_max),
+            quota: ClientConnectionQuota::new(client_limits.clients_max),
             surplus: ClientConnectionQuota::new(tokio::sync::Semaphore::MAX_PERMITS),
-            session_bytes_max: usize::try_from(taken.session_bytes_max).unwrap_or(usize::MAX),
-            stalled: Duration::from_millis(taken.command_max_ms),
+            session_bytes_max: usize::try_from(client_limits.session_bytes_max)
+                .unwrap_or(usize::MAX),
+            stalled: Duration::from_millis(client_limits.command_max_ms),
             limits,
             to_core: to_core.clone(),
             log: log.clone(),
@@ -310,7 +301,6 @@ impl SharedClientState {
     }
 }
 
-/// Serves an admitted client until its connection ends.
 pub(in crate::node) async fn serve(
     port: &SharedClientState,
     conn: ConnId,
@@ -349,10 +339,8 @@ async fn converse(
     listener: Arc<str>,
 ) -> ConnectionEnd {
     let (queue, queued) = unbounded_channel();
-    let unsent = Arc::new(SendBacklogMeter {
-        bytes_max: port.session_bytes_max,
-        ..SendBacklogMeter::default()
-    });
+    let bytes_max = port.session_bytes_max;
+    let unsent = Arc::new(SendBacklogMeter { bytes_max, ..SendBacklogMeter::default() });
     let stream = Arc::new(stream);
     let source = port.to_core.number();
     let unread = Arc::new(AtomicBool::new(false));
@@ -371,19 +359,19 @@ async fn converse(
         table.insert(conn, client);
         port.to_core.put(Input::ClientOpened { conn, access });
     }
-    let (says_end, end_said) = oneshot::channel();
-    let heard = ReadHalf {
+    let (says_end, end_receiver) = oneshot::channel();
+    let read_half = ReadHalf {
         conn,
         stream: stream.clone(),
         unread,
         finished: finished.clone(),
         says_end: Some(says_end),
     };
-    let attached = port.to_core.attach_as(source, Box::new(heard));
+    let attached = port.to_core.attach_as(source, Box::new(read_half));
     let writing = WriteHalf { port, conn, stream: &stream, unsent: &unsent };
     let ended = tokio::select! {
         ended = writing.write_all(queued, &finished) => ended,
-        Ok(ended) = end_said => ended,
+        Ok(ended) = end_receiver => ended,
         () = unsent.full.notified() => ConnectionEnd::Full(unsent.full_why.get().cloned().unwrap_or_default()),
     };
     lock(&port.clients.0).remove(&conn);
@@ -397,7 +385,6 @@ struct ReadHalf {
     conn: ConnId,
     stream: Arc<ClientSocket>,
     unread: Arc<AtomicBool>,
-    /// The client has closed its sending side.
     finished: Arc<AtomicBool>,
     /// Reports a lost connection to its task. None after that.
     says_end: Option<oneshot::Sender<ConnectionEnd>>,
@@ -435,7 +422,6 @@ impl SocketInputSource for ReadHalf {
     }
 }
 
-/// Why a client's connection has ended.
 enum ConnectionEnd {
     /// The client has closed its side and got all answers, or the node is stopping.
     Left,
@@ -447,7 +433,6 @@ enum ConnectionEnd {
     Full(String),
 }
 
-/// The sending side of one client's connection.
 struct WriteHalf<'a> {
     port: &'a SharedClientState,
     conn: ConnId,
@@ -511,9 +496,8 @@ impl WriteHalf<'_> {
     async fn push(&self, mut bytes: &[u8]) -> Result<(), ConnectionEnd> {
         let WriteHalf { port, conn, stream, unsent } = *self;
         while !bytes.is_empty() {
-            let written = timeout(port.stalled, stream.write(bytes))
-                .await
-                .map_err(|_| ConnectionEnd::Stalled)?;
+            let written = timeout(port.stalled, stream.write(bytes)).await;
+            let written = written.map_err(|_| ConnectionEnd::Stalled)?;
             let written = written.map_err(|error| ConnectionEnd::Lost(error.to_string()))?;
             bytes = &bytes[written..];
             unsent.bytes.fetch_sub(written, Ordering::SeqCst);

@@ -79,10 +79,8 @@ pub async fn bind_all(
     }
     if durus.is_empty() {
         for address in plain {
-            durus.push((
-                bind::durus("listen.durus", address, unix).await?,
-                ListenerAccessRules::default(),
-            ));
+            let bound = bind::durus("listen.durus", address, unix).await?;
+            durus.push((bound, ListenerAccessRules::default()));
         }
     }
     for listener in listeners {
@@ -110,11 +108,8 @@ pub async fn accept(
     inherited: Vec<InheritedClient>,
     until: ShutdownReceiver,
 ) {
-    let gate = Arc::new(ListenerContext {
-        port: port.clone(),
-        name: listener.name.as_str().into(),
-        rules,
-    });
+    let name = listener.name.as_str().into();
+    let gate = Arc::new(ListenerContext { port: port.clone(), name, rules });
     let mut connections = JoinSet::new();
     let mut handshakes = UnknownConnectionSlots::new(HANDSHAKES_MAX);
     for InheritedClient { conn, from, socket } in inherited {
@@ -142,21 +137,13 @@ pub async fn accept(
         match (accepted, gate.rules.tls.clone()) {
             (Ok((_, Some(from), _)), _) if !gate.admits(from) => {}
             (Ok((AcceptedStream::Tcp(stream), _, from)), Some(tls)) => {
-                connections.spawn(gate.clone().serve_tls(
-                    tls,
-                    stream,
-                    handshakes.take().await.0,
-                    from,
-                ));
+                let (place, _) = handshakes.take().await;
+                connections.spawn(gate.clone().serve_tls(tls, stream, place, from));
             }
             (Ok((accepted, _, from)), _) => {
                 if let Some(counted) = gate.count(&from) {
-                    connections.spawn(gate.clone().serve(
-                        port.next_conn(),
-                        ClientSocket::of(accepted),
-                        counted,
-                        from,
-                    ));
+                    let stream = ClientSocket::of(accepted);
+                    connections.spawn(gate.clone().serve(port.next_conn(), stream, counted, from));
                 }
             }
             (Err(error), _) => {
@@ -188,15 +175,9 @@ type QuotaShare = Vec<OwnedSemaphorePermit>;
 impl ListenerContext {
     fn admits(&self, from: IpAddr) -> bool {
         let admission = &self.port.admission;
-        match &self.rules.allow {
-            None => admission.admits(PortKind::Durus, from),
-            Some(own) => admission.admits_by(
-                PortKind::Durus,
-                from,
-                own,
-                &format_args!("allow of listener {}", self.name),
-            ),
-        }
+        let Some(own) = &self.rules.allow else { return admission.admits(PortKind::Durus, from) };
+        let list = format_args!("allow of listener {}", self.name);
+        admission.admits_by(PortKind::Durus, from, own, &list)
     }
 
     fn count(&self, from: &str) -> Option<QuotaShare> {
@@ -204,11 +185,8 @@ impl ListenerContext {
             let taken = quota.take();
             if taken.is_none() {
                 let why = format!("there are already {} at this {place}", quota.max);
-                self.port.limits.bit(
-                    limits::CLIENTS_MAX,
-                    &format!("{from} at {}", self.name),
-                    &why,
-                );
+                let caller = format!("{from} at {}", self.name);
+                self.port.limits.bit(limits::CLIENTS_MAX, &caller, &why);
             }
             taken
         };
@@ -235,17 +213,17 @@ impl ListenerContext {
         from: String,
     ) -> io::Result<()> {
         let ListenerContext { port, name, rules } = &*self;
-        let whom = format!("{from} at {name}");
+        let caller = format!("{from} at {name}");
         let accepted = tokio::select! {
-            accepted = tls_port::handshake(&tls, stream, &mut place, (&port.admission, PortKind::Durus), &whom) => {
+            accepted = tls_port::handshake(&tls, stream, &mut place, (&port.admission, PortKind::Durus), &caller) => {
                 accepted
             }
             () = port.stop.seen() => None,
         };
         drop(place);
-        let Some((socket, shown)) = accepted else { return Ok(()) };
+        let Some((socket, identity)) = accepted else { return Ok(()) };
         let from =
-            shown.map_or(from.clone(), |principal| format!("{} from {from}", principal.name));
+            identity.map_or(from.clone(), |principal| format!("{} from {from}", principal.name));
         let Some(_counted) = self.count(&from) else { return Ok(()) };
         let (inner, outer) = UnixStream::pair()?;
         let inner = ClientSocket::of(AcceptedStream::Unix(inner))?;
@@ -278,15 +256,8 @@ pub(in crate::node) async fn serve_administrator(
     let inner = ClientSocket::of(AcceptedStream::Unix(inner))?;
     // A separate task reports the session's end to the core even if this future is dropped.
     tokio::spawn(async move {
-        clients::serve(
-            &port,
-            port.next_conn(),
-            inner,
-            ListenerAccessRules::default().access,
-            &from,
-            &"ctl".into(),
-        )
-        .await
+        let access = ListenerPolicy::default();
+        clients::serve(&port, port.next_conn(), inner, access, &from, &"ctl".into()).await
     });
     relay(socket, outer).await;
     Ok(())

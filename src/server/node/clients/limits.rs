@@ -10,7 +10,7 @@ use slog::{Logger, info, warn};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::durus_listener::{FILES_PER_TLS_CLIENT, HANDSHAKES_MAX};
-use crate::config;
+use crate::config::{self, Listener};
 use crate::net::strangers::{PLACES, reduce_places};
 pub use crate::telemetry::log::LogThrottle;
 
@@ -31,6 +31,7 @@ pub struct LimitHitCounters {
 }
 
 /// The value of one limit, and how often it was exceeded.
+#[derive(Default)]
 struct LimitHitCounter {
     /// A count, bytes or seconds.
     value: f64,
@@ -64,11 +65,7 @@ impl LimitHitCounters {
     pub fn new(limits: &config::Limits, log: Logger) -> Arc<LimitHitCounters> {
         let peers = (PEER_QUEUE_BYTES_MAX, limits.peer_queue_bytes_max as f64);
         let all = limits.clients.by_key().into_iter().chain([peers]);
-        let limit = |value| LimitHitCounter {
-            value,
-            hits: AtomicU64::new(0),
-            lines: LogThrottle::default(),
-        };
+        let limit = |value| LimitHitCounter { value, ..LimitHitCounter::default() };
         let by_key = all.map(|(key, value)| (key, limit(value))).collect();
         Arc::new(LimitHitCounters { log, by_key })
     }
@@ -84,11 +81,15 @@ impl LimitHitCounters {
 
     /// For each limit: its key, its value, and how often it was exceeded.
     pub fn told(&self) -> Vec<(&'static str, f64, u64)> {
-        let told = |(key, limit): (&&'static str, &LimitHitCounter)| {
-            (*key, limit.value, limit.hits.load(Ordering::Relaxed))
-        };
-        self.by_key.iter().map(told).collect()
+        let hits = |limit: &LimitHitCounter| limit.hits.load(Ordering::Relaxed);
+        self.by_key.iter().map(|(key, limit)| (*key, limit.value, hits(limit))).collect()
     }
+}
+
+/// Lowers `clients_max` to the result of [`provide_files`].
+pub(crate) fn fit_to_open_files(limits: &mut config::Limits, listeners: &[Listener], log: &Logger) {
+    let tls_listeners = listeners.iter().filter(|listener| listener.tls.is_some()).count();
+    limits.clients.clients_max = provide_files(limits.clients.clients_max, tls_listeners, log);
 }
 
 /// Raises the number of files that this process may open, so that it is enough for `clients_max`. If the system does

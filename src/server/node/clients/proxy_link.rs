@@ -25,10 +25,8 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::net::bind::{AcceptedStream, ClientSocket};
-use crate::net::frame;
-use crate::net::frame::{FrameError, FrameParseOutcome, FrameReader};
-use crate::runtime::reactor;
-use crate::runtime::reactor::{InputSender, ReadStatus, SocketInputSource};
+use crate::net::frame::{self, FrameError, FrameParseOutcome, FrameReader};
+use crate::runtime::reactor::{self, InputSender, ReadStatus, SocketInputSource};
 use crate::security::{MaybeTlsStream, TlsRecordCodec};
 use crate::system::lock;
 
@@ -45,7 +43,6 @@ pub struct ProxyLinks {
     made: Arc<AtomicU64>,
     to_core: InputSender,
     unsent_bytes_max: usize,
-    /// The time at which the core last ended a round.
     flushed: Arc<Mutex<Instant>>,
 }
 
@@ -59,11 +56,10 @@ struct Link {
     unsent: Mutex<UnboundedSender<QueuedBytes>>,
     /// Whether this side sends `Busy` messages, as its last `Pong` has announced.
     sends_busy: watch::Sender<bool>,
-    /// Ends the link, with the reason.
     end: UnboundedSender<String>,
 }
 
-/// Bytes that wait for a link's writing task. `is_sealed` means that they need no further encryption.
+/// Bytes that wait for a link's writing task. `is_encrypted` means that they need no further encryption.
 struct QueuedBytes {
     bytes: Bytes,
     is_sealed: bool,
@@ -81,13 +77,12 @@ impl Drop for CloseGuard<'_> {
 
 impl ProxyLinks {
     pub fn new(to_core: InputSender, unsent_bytes_max: usize) -> ProxyLinks {
-        let flushed = Arc::new(Mutex::new(Instant::now()));
         ProxyLinks {
             open: Arc::default(),
             made: Arc::default(),
             to_core,
             unsent_bytes_max,
-            flushed,
+            flushed: Arc::new(Mutex::new(Instant::now())),
         }
     }
 
@@ -219,8 +214,8 @@ impl Outbox {
         *lock(&self.links.flushed) = Instant::now();
         while let Some((id, bytes)) = self.collected.pop_first() {
             let link = lock(&self.links.open).get(&id).cloned();
-            if let Some(Err(error)) =
-                link.map(|open_link| open_link.send(bytes.freeze(), self.links.unsent_bytes_max))
+            if let Some(link) = link
+                && let Err(error) = link.send(bytes.freeze(), self.links.unsent_bytes_max)
             {
                 self.close(id, error);
             }
@@ -232,7 +227,6 @@ impl Outbox {
 struct ReadHalf {
     id: LinkId,
     link: Arc<Link>,
-    /// The beginning of an incomplete message.
     begun: BytesMut,
 }
 

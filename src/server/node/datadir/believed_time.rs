@@ -20,7 +20,6 @@ fn read(path: &Path) -> Option<(u64, u64)> {
     believed_us.parse().ok().zip(doubted_us.parse().ok())
 }
 
-/// The trusted time that the previous process has stored.
 pub(in crate::node) fn believed_us(directory: &Path) -> Option<u64> {
     read(&directory.join(NAME)).map(|(believed_us, _)| believed_us)
 }
@@ -37,11 +36,8 @@ pub(in crate::node) struct TrustedTimeStore {
 impl TrustedTimeStore {
     pub fn open(directory: &Path) -> TrustedTimeStore {
         let path = directory.join(NAME);
-        TrustedTimeStore {
-            doubted_us: read(&path).map(|(_, doubted_us)| doubted_us),
-            path,
-            written: None,
-        }
+        let doubted_us = read(&path).map(|(_, doubted_us)| doubted_us);
+        TrustedTimeStore { path, doubted_us, written: None }
     }
 
     /// Updates the file from the core's time. Even a node that restarts often trusts a new time after a day of running.

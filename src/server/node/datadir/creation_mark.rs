@@ -22,7 +22,7 @@ use crate::enrolment::original::ImportedFileStamp;
 use crate::system::with_suffix;
 
 const SUFFIX: &str = ".created-";
-const HASH_DIGITS: usize = 8;
+const NAME_HASH_HEX_DIGITS: usize = 8;
 /// What precedes the path of the data directory, which fills the rest of the marker.
 const HEAD: &str = "packmaster has a database in this directory, and creates no empty one in its place while this \
     file exists.\ndata: ";
@@ -30,7 +30,6 @@ const HEAD: &str = "packmaster has a database in this directory, and creates no 
 /// A marker file that exists.
 pub struct CreationMarker {
     pub path: PathBuf,
-    /// The data directory in which the database was created.
     pub data: PathBuf,
 }
 
@@ -62,9 +61,8 @@ pub(in crate::node) fn check(config: &Config) -> enrolment::Result<()> {
     let Some(home) = EnrolmentDirectory::of_node(config) else { return Ok(()) };
     let data = home.path();
     // With one of these files, the node notices by itself what it has lost.
-    let has_traces = [CURRENT, FIRST, identity::NAME]
-        .iter()
-        .any(|name| data.join(name).symlink_metadata().is_ok());
+    let exists = |name| data.join(name).symlink_metadata().is_ok();
+    let has_traces = [CURRENT, FIRST, identity::NAME].into_iter().any(exists);
     if has_traces || config.join.is_some() {
         return Ok(());
     }
@@ -117,7 +115,7 @@ pub fn remove(file: &Path, data: &Path) {
 /// The possible paths of the marker, the best one first.
 fn places(file: &Path, data: &Path) -> Vec<PathBuf> {
     let hash = crc32c::crc32c(data.as_os_str().as_bytes());
-    let suffix = format!("{SUFFIX}{hash:0HASH_DIGITS$x}");
+    let suffix = format!("{SUFFIX}{hash:0NAME_HASH_HEX_DIGITS$x}");
     let mut paths = vec![with_suffix(data, &suffix)];
     if !is_inside(file, data) {
         paths.insert(0, with_suffix(file, &suffix));
@@ -135,7 +133,7 @@ fn is_inside(file: &Path, data: &Path) -> bool {
 fn is_marker_of(file: &Path, path: &Path) -> bool {
     let prefix = with_suffix(file, SUFFIX);
     let hash = path.as_os_str().as_bytes().strip_prefix(prefix.as_os_str().as_bytes());
-    hash.is_some_and(|hash| hash.len() == HASH_DIGITS)
+    hash.is_some_and(|hash| hash.len() == NAME_HASH_HEX_DIGITS)
 }
 
 fn read(path: PathBuf) -> Option<CreationMarker> {

@@ -3,7 +3,6 @@
 pub use packmaster_core::datadir::identity::*;
 use packmaster_core::types::BootId;
 
-/// A random uuid.
 pub fn new_uuid() -> Result<[u8; 16], IdentityError> {
     let mut uuid = [0; 16];
     getrandom::fill(&mut uuid).map_err(IdentityError::Random)?;

@@ -52,14 +52,14 @@ impl ImportMarkerFile {
     pub fn of(config: &Config) -> Option<ImportMarkerFile> {
         let is_single = config.members.len() == 1 && config.join.is_none();
         let is_lasting = std::env::var_os(IN_PLAYGROUND).is_none();
-        let file = absolute(config.import.as_ref().filter(|_| is_single && is_lasting)?);
+        if !is_single || !is_lasting {
+            return None;
+        }
+        let file = absolute(config.import.as_ref()?);
         let data = absolute(&config.data);
         let hash = crc32c::crc32c(data.as_os_str().as_bytes());
-        Some(ImportMarkerFile {
-            path: with_suffix(&file, &format!("{SUFFIX}{hash:08x}")),
-            file,
-            data,
-        })
+        let path = with_suffix(&file, &format!("{SUFFIX}{hash:08x}"));
+        Some(ImportMarkerFile { file, data, path })
     }
 
     /// Refuses to import the same file into the same directory again. Creates nothing, so that the disk can still be
@@ -104,7 +104,7 @@ impl ImportMarkerFile {
     }
 
     fn find(&self) -> MarkMatch {
-        match (fs::read_to_string(&self.path), self.version()) {
+        match (fs::read_to_string(&self.path), version(&self.file)) {
             (Err(error), _) if error.kind() == io::ErrorKind::NotFound => MarkMatch::Nothing,
             (Ok(_), None) => MarkMatch::Same,
             (Ok(text), Some(version)) if text.lines().any(|line| line == version) => {
@@ -114,18 +114,11 @@ impl ImportMarkerFile {
         }
     }
 
-    /// The line of the marker that identifies the version of the imported file; None if that file is gone.
-    fn version(&self) -> Option<String> {
-        version(&self.file)
-    }
-
     fn write(&self) -> Result<(), DiskError> {
         // Without the file, no start can import it.
-        let (Some(version), Some(directory), Some(name)) =
-            (self.version(), self.path.parent(), self.path.file_name())
-        else {
-            return Ok(());
-        };
+        let Some(version) = version(&self.file) else { return Ok(()) };
+        let Some(directory) = self.path.parent() else { return Ok(()) };
+        let Some(name) = self.path.file_name() else { return Ok(()) };
         let text = format!(
             "packmaster has imported a file into a data directory, and does not do so again while this mark exists.\n\
              import: {}\ndata: {}\n{version}\n",
@@ -136,14 +129,11 @@ impl ImportMarkerFile {
     }
 }
 
+/// The line of the marker that identifies the version of the imported file; None if that file is gone.
 fn version(file: &Path) -> Option<String> {
     let file = fs::metadata(file).ok()?;
-    Some(format!(
-        "file: {} bytes, modified at {}.{:09} s",
-        file.len(),
-        file.mtime(),
-        file.mtime_nsec()
-    ))
+    let modified = format!("{}.{:09}", file.mtime(), file.mtime_nsec());
+    Some(format!("file: {} bytes, modified at {modified} s", file.len()))
 }
 
 /// An import that a marker file records.
@@ -158,12 +148,10 @@ pub struct EarlierImport {
 
 struct ParsedImportMarker {
     path: PathBuf,
-    /// The imported file that it refers to.
     imported: PathBuf,
     text: String,
 }
 
-/// The marker files in a directory.
 fn marks_in(directory: &Path) -> impl Iterator<Item = ParsedImportMarker> {
     fs::read_dir(directory).into_iter().flatten().flatten().filter_map(|entry| {
         let path = entry.path();
@@ -198,13 +186,12 @@ pub fn earlier_imports(file: &Path) -> Vec<EarlierImport> {
             name.parent().into_iter().flat_map(marks_in)
         {
             let is_same_version = text.lines().any(|line| Some(line) == version.as_deref());
-            let Some(data) =
-                marked_directory(&text).filter(|_| imported == name || is_same_version)
-            else {
-                continue;
-            };
-            let is_unchanged = is_same_version || version.is_none();
-            found.push(EarlierImport { mark: path, file: imported, data, is_unchanged });
+            if (imported == name || is_same_version)
+                && let Some(data) = marked_directory(&text)
+            {
+                let is_unchanged = is_same_version || version.is_none();
+                found.push(EarlierImport { mark: path, file: imported, data, is_unchanged });
+            }
         }
     }
     found

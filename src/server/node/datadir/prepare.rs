@@ -11,8 +11,7 @@ use packmaster_core::control::Role;
 pub use packmaster_core::datadir::founders::write_founders;
 use packmaster_core::datadir::founders::{MEMBERS, has_votes, known_founders};
 use packmaster_core::datadir::import::{self, ImportError};
-use packmaster_core::datadir::rescue;
-use packmaster_core::datadir::rescue::{RescueError, RescueNodeConfig};
+use packmaster_core::datadir::rescue::{self, RescueError, RescueNodeConfig};
 pub use packmaster_core::node::FIRST;
 use packmaster_core::raft::RaftLog;
 use packmaster_core::shelf::ShelfError;
@@ -28,7 +27,6 @@ use crate::config::{Config, Member};
 use crate::disk::posix::{DirLock, PosixDisk};
 use crate::system::wall_us;
 
-/// Why the data directory cannot be prepared.
 #[derive(Debug, thiserror::Error)]
 pub enum PrepareError {
     #[error("cannot create the data directory {}: {source}", path.display())]
@@ -39,7 +37,7 @@ pub enum PrepareError {
     Identity(#[from] IdentityError),
     #[error("cannot use the data directory: {0}")]
     Rescue(#[from] RescueError),
-    #[error("cannot import {}: {source}. {}", path.display(), import_remedy(source))]
+    #[error("cannot import {}: {source}. {}", path.display(), import_error_advice(source))]
     Import { path: PathBuf, source: io::Error },
     #[error("cannot import: {0}")]
     ImportShelf(ShelfError),
@@ -57,7 +55,7 @@ pub enum PrepareError {
     ImportedBefore { path: PathBuf, data: PathBuf, mark: String },
 }
 
-fn import_remedy(error: &io::Error) -> &'static str {
+fn import_error_advice(error: &io::Error) -> &'static str {
     if error.kind() == io::ErrorKind::PermissionDenied {
         "Let the user that runs the node read that file and the directories above it"
     } else {
@@ -82,7 +80,6 @@ impl PrepareError {
     }
 }
 
-/// A data directory that is ready.
 pub struct PreparedDataDirectory {
     /// The only access to its files: nothing else in this process opens the directory.
     pub disk: Arc<CheckedDisk>,

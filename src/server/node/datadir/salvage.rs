@@ -11,8 +11,7 @@
 use std::sync::Arc;
 
 use packmaster_core::control::disk_of;
-use packmaster_core::datadir::rescue;
-use packmaster_core::datadir::rescue::{RescueError, RescueNodeConfig};
+use packmaster_core::datadir::rescue::{self, RescueError, RescueNodeConfig};
 use packmaster_core::node::FIRST;
 use packmaster_core::shelf::Shelf;
 use packmaster_core::storage::task::{CURRENT, RECOVERING, generation_of};
@@ -33,7 +32,6 @@ pub(in crate::node) use handler::SalvageHandler;
 
 /// The name of the file with the decision: a `SalvageDecision`, and its CRC32C in 4 bytes.
 const NAME: &str = "salvage";
-/// The name of the new data file until it is complete.
 const UNFINISHED: &str = "salvaged.durus.new";
 
 /// What a node answers to `ctl salvage`.
@@ -74,8 +72,10 @@ impl ChecksumFileBackup {
     /// Reads the checksums before the core starts. None if there are none, or if an earlier start has dropped them.
     pub fn read(disk: &dyn Disk) -> Option<ChecksumFileBackup> {
         let name = table_file::name_of(&disk.read_link(CURRENT).ok()??);
-        let file =
-            disk.open(&name).ok().filter(|_| matches!(disk.exists(RECOVERING), Ok(false)))?;
+        let file = disk.open(&name).ok()?;
+        if disk.exists(RECOVERING).ok()? {
+            return None;
+        }
         let mut bytes = vec![0; file.len().ok()? as usize];
         file.read_at(0, &mut bytes).ok()?;
         Some(ChecksumFileBackup { name, bytes })

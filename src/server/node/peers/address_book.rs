@@ -18,7 +18,6 @@ use crate::config::{Config, Member};
 #[derive(Clone)]
 pub struct AddressBook(watch::Sender<PeerAddresses>);
 
-/// The contents of an `AddressBook`.
 #[derive(Default)]
 struct PeerAddresses {
     members: Vec<Member>,
@@ -37,28 +36,26 @@ impl AddressBook {
         AddressBook(watch::Sender::new(PeerAddresses { members, ..PeerAddresses::default() }))
     }
 
-    pub fn update(&self, told: Vec<control::Member>, config: &Config) {
+    pub fn update(&self, members: Vec<control::Member>, config: &Config) {
         let mut others = PeerAddresses::default();
-        for member in told.into_iter().filter(|member| member.id != config.node.0) {
+        for member in members.into_iter().filter(|member| member.id != config.node.0) {
             let moved = member.moved;
-            let names = member
-                .configured
-                .as_ref()
-                .map(|configured| (member.name.clone(), configured.name.clone()));
-            let told = of_message(member);
-            let listed = config.members.iter().find(|member| member.id == told.id);
+            let agreed_name = member.name.clone();
+            let reported_name = member.configured.as_ref().map(|own| own.name.clone());
+            let replicated = of_message(member);
+            let listed = config.members.iter().find(|member| member.id == replicated.id);
             let mut member = match listed {
-                Some(listed) if !moved || told.peer.is_empty() => listed.clone(),
+                Some(listed) if !moved || replicated.peer.is_empty() => listed.clone(),
                 Some(listed) => {
-                    if listed.peer != told.peer {
-                        others.configured.insert(told.id, listed.peer.clone());
+                    if listed.peer != replicated.peer {
+                        others.configured.insert(replicated.id, listed.peer.clone());
                     }
-                    told
+                    replicated
                 }
-                None => told,
+                None => replicated,
             };
-            if let Some((agreed, reported)) = names {
-                member.name = agreed;
+            if let Some(reported) = reported_name {
+                member.name = agreed_name;
                 others.reported_names.insert(member.id, reported);
             }
             if !member.peer.is_empty() {
@@ -76,9 +73,10 @@ impl AddressBook {
         self.all().members.iter().find(|member| member.id == id).cloned()
     }
 
-    /// The name that this member's certificate must have. A renamed member may use either name, so `shown` selects it.
-    pub fn certified_name(&self, id: NodeId, shown: &str) -> String {
-        let reported = self.all().reported_names.get(&id).filter(|name| *name == shown).cloned();
+    /// The name that this member's certificate must have. A renamed member may use its old or its new name.
+    pub fn certified_name(&self, id: NodeId, name_in_certificate: &str) -> String {
+        let reported =
+            self.all().reported_names.get(&id).filter(|name| *name == name_in_certificate).cloned();
         reported.or_else(|| Some(self.find(id)?.name)).unwrap_or_default()
     }
 
@@ -99,13 +97,13 @@ impl AddressBook {
     /// The members as reported to other nodes, which may be behind and not know a member yet.
     pub fn told(&self) -> Vec<control::Member> {
         let all = self.all();
-        let told = |member: &Member| {
+        let describe = |member: &Member| {
             let name =
                 all.reported_names.get(&member.id).filter(|name| **name != member.name).cloned();
             let configured = name.map(|name| control::Configured { name, ..Default::default() });
             control::Member { configured, ..message(member) }
         };
-        all.members.iter().map(told).collect()
+        all.members.iter().map(describe).collect()
     }
 
     /// Returns when this node no longer accepts connections from the node `id`.
@@ -122,9 +120,9 @@ impl AddressBook {
 
 /// Whether this node's configured peer address has changed since it was last reported to the cluster, and the cluster
 /// does not have the new address yet.
-pub fn has_moved(told: &[control::Member], config: &Config) -> bool {
+pub fn has_moved(members: &[control::Member], config: &Config) -> bool {
     let peer = &config.me().peer;
-    let me = told.iter().find(|member| member.id == config.node.0);
+    let me = members.iter().find(|member| member.id == config.node.0);
     me.is_some_and(|me| {
         me.peer != *peer && me.configured.as_ref().is_some_and(|before| before.peer != *peer)
     })

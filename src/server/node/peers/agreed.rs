@@ -20,13 +20,12 @@ pub fn of(config: &Config) -> Vec<String> {
     ]
 }
 
-/// The timing with defaults for everything that is not given.
 pub fn timing(raw: &RawTiming) -> Timing {
     let default = Timing::default();
     // An explicitly configured timeout for a silent master or Raft leader is not adapted.
     let is_fixed = raw.silence_ms.or(raw.raft_tick_ms).or(raw.raft_election_ticks).is_some();
     Timing {
-        silence_adapts_after_ms: default.silence_adapts_after_ms.filter(|_| !is_fixed),
+        silence_adapts_after_ms: if is_fixed { None } else { default.silence_adapts_after_ms },
         beat_ms: raw.beat_ms.unwrap_or(default.beat_ms),
         silence_ms: raw.silence_ms.unwrap_or(default.silence_ms),
         raft_tick_ms: raw.raft_tick_ms.unwrap_or(default.raft_tick_ms),
@@ -43,18 +42,12 @@ pub fn differences(ours: &[String], theirs: &[String], (here, there): (&str, &st
         let lines = lines.iter().filter_map(|line| line.split_once(" = "));
         lines.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
     };
-    if theirs.is_empty() {
-        return String::new();
-    }
-    let ours = split(ours);
     let theirs = split(theirs);
-    let keys: std::collections::BTreeSet<&String> = ours.keys().chain(theirs.keys()).collect();
-    let told = keys.into_iter().filter_map(|key| {
-        let our = ours.get(key)?;
-        let their = theirs.get(key)?;
-        (our != their).then(|| format!("{key} is {our} on {here} and {their} on {there}"))
+    let differences = split(ours).into_iter().filter_map(|(key, our)| {
+        let their = theirs.get(&key)?;
+        (our != *their).then(|| format!("{key} is {our} on {here} and {their} on {there}"))
     });
-    told.collect::<Vec<String>>().join("; ")
+    Vec::from_iter(differences).join("; ")
 }
 
 #[cfg(test)]

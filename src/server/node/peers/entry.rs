@@ -35,10 +35,8 @@ pub(super) async fn converse(
     };
     let caller = EnrolmentCaller { certificate: caller, address: from, look_at: &look_at };
     let reply = answer_caller(enrolment, &port.gateway, call, caller).await;
-    timeout(HELLO_WITHIN, frame::send(frames.stream(), &reply))
-        .await
-        .map_err(|_| ProtocolError::Mute)?
-        .map_err(FrameError::Io)?;
+    let sent = timeout(HELLO_WITHIN, frame::send(frames.stream(), &reply)).await;
+    sent.map_err(|_| ProtocolError::Mute)?.map_err(FrameError::Io)?;
     if is_stranger && !reply.refused.is_empty() {
         Err(ProtocolError::Stranger(reply.refused))
     } else {

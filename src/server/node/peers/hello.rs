@@ -10,10 +10,8 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use packmaster_core::admin::shell::printable;
 use packmaster_core::types::{BootId, NodeId};
-use packmaster_core::versions;
-use packmaster_core::versions::NoSharedProtocol;
-use packmaster_proto::control;
-use packmaster_proto::control::{Hello, Lane};
+use packmaster_core::versions::{self, NoSharedProtocol};
+use packmaster_proto::control::{self, Hello, Lane};
 
 use super::address_book::{self, AddressBook};
 use super::agreed;
@@ -22,7 +20,6 @@ use crate::config::{Config, Member, host_and_port};
 use crate::node::datadir::identity::IdentityError;
 use crate::security::{Identity, Role};
 
-/// The identity of this process.
 #[derive(Clone)]
 pub struct OwnIdentity {
     pub cluster: String,
@@ -158,12 +155,14 @@ impl OwnIdentity {
         let disk_uuid = hello.disk_uuid[..].try_into();
         let disk_uuid = disk_uuid.map_err(|_| HelloError::DiskUuid)?;
         if book.find(node).is_none() {
-            let told = hello.member.clone().filter(|member| member.id == node.0);
-            let told = told.filter(|member| host_and_port(&member.peer).is_some());
-            let disk_uuid = hello.disk_uuid.clone();
-            return match told {
-                Some(member) => Ok(PeerKind::Newcomer(control::Member { disk_uuid, ..member })),
-                None => Err(HelloError::NotMember(node)),
+            return match hello.member.clone() {
+                Some(member) if member.id == node.0 && host_and_port(&member.peer).is_some() => {
+                    Ok(PeerKind::Newcomer(control::Member {
+                        disk_uuid: hello.disk_uuid.clone(),
+                        ..member
+                    }))
+                }
+                _ => Err(HelloError::NotMember(node)),
             };
         }
         Ok(PeerKind::Peer { node, lane, disk_uuid })
@@ -172,12 +171,10 @@ impl OwnIdentity {
     /// Checks that the answer at the peer's address comes from the peer.
     pub fn check_answer(&self, hello: &Hello, peer: &Member) -> Result<(), HelloError> {
         self.check_version_and_cluster(hello, false)?;
-        if NodeId(hello.node) != peer.id {
-            return Err(HelloError::OtherNode {
-                found: NodeId(hello.node),
-                name: peer.name.clone(),
-                expected: peer.id,
-            });
+        let found = NodeId(hello.node);
+        if found != peer.id {
+            let name = peer.name.clone();
+            return Err(HelloError::OtherNode { found, name, expected: peer.id });
         }
         Ok(())
     }
@@ -209,10 +206,8 @@ impl OwnIdentity {
             }
             PeerKind::Newcomer(member) => self.check_certificate(shown, &member.name),
             PeerKind::Admin if !shown.role.is_administrator() || shown.cluster != self.cluster => {
-                Err(HelloError::NotAdministrator {
-                    shown: shown.clone(),
-                    cluster: self.cluster.clone(),
-                })
+                let cluster = self.cluster.clone();
+                Err(HelloError::NotAdministrator { shown: shown.clone(), cluster })
             }
             PeerKind::Proxy if shown.role != Role::Proxy || shown.cluster != self.cluster => {
                 Err(HelloError::NotProxy(shown.clone()))

@@ -30,7 +30,6 @@ use crate::net::unix_socket::SocketFile;
 use crate::net::{ACCEPT_PAUSE, HELLO_WITHIN, frame, unix_socket};
 use crate::security::{Identity, Principal, Role};
 
-/// The name of the socket in the node's own directory.
 const NAME: &str = "ctl.sock";
 
 /// The listening Unix sockets for `ctl`, with the roles of their users.
@@ -52,11 +51,8 @@ pub fn path(config: &Config) -> PathBuf {
     // Systemd names the directory that it has made for this service in /run.
     let made = std::env::var("RUNTIME_DIRECTORY").ok().filter(|made| made.starts_with('/'));
     let made = made.and_then(|made| made.split(':').next().map(PathBuf::from));
-    config
-        .ctl
-        .path
-        .clone()
-        .unwrap_or_else(|| made.unwrap_or_else(|| config.data.clone()).join(NAME))
+    let directory = made.unwrap_or_else(|| config.data.clone());
+    config.ctl.path.clone().unwrap_or_else(|| directory.join(NAME))
 }
 
 /// Opens the socket. A failure is fatal only if the path is configured. Must be called before other threads create
@@ -67,12 +63,13 @@ pub fn bind(config: &Config, log: &Logger) -> Result<Option<HostListener>, BindE
     let path = path(config);
     // A user who is allowed to connect still needs a role.
     let umask = if rules.roles.is_empty() { 0o177 } else { 0o111 };
-    let as_ = UnixSocketPermissions { umask: Some(umask), ..UnixSocketPermissions::default() };
+    let permissions =
+        UnixSocketPermissions { umask: Some(umask), ..UnixSocketPermissions::default() };
     let name = path.display().to_string();
     let failed = |source| BindError::Socket { key: KEY, name: name.clone(), source };
     let mut sockets = Vec::new();
     let mut file = None;
-    match unix_socket::listen(&path, &as_) {
+    match unix_socket::listen(&path, &permissions) {
         Ok((listener, made)) => {
             info!(log, "listening for ctl on this host"; "listener" => &name);
             sockets.push(unix(listener).map_err(failed)?);
@@ -145,25 +142,25 @@ async fn converse(
     };
     let Some(first) = first.map_err(|_| ProtocolError::Mute)?? else { return Ok(()) };
     let hello: Hello = frame::decode("hello", first)?;
-    let shown = match port.me.admit(&hello, &port.book) {
+    let identity = match port.me.admit(&hello, &port.book) {
         Ok(PeerKind::Admin) => identify(user, rules, &port.me.cluster),
         Ok(_) => Err(AccessError::Node),
         Err(why) => Err(why.into()),
     };
-    let refused = shown.as_ref().err().map(ToString::to_string).unwrap_or_default();
-    let route = match &shown {
-        Ok(shown) if !hello.relay_to.is_empty() => {
-            relay::open(port, &hello.relay_to, shown, user).await
+    let refused = identity.as_ref().err().map(ToString::to_string).unwrap_or_default();
+    let route = match &identity {
+        Ok(identity) if !hello.relay_to.is_empty() => {
+            relay::open(port, &hello.relay_to, identity, user).await
         }
         _ => None,
     };
     let relay_to = if route.is_some() { hello.relay_to } else { String::new() };
     let answer = Hello { refused, relay_to, ..port.me.hello(Lane::Control) };
     frame::send(frames.stream(), &answer).await.map_err(frame::FrameError::Io)?;
-    let shown = shown.map_err(|why| ProtocolError::Stranger(why.to_string()))?;
+    let identity = identity.map_err(|why| ProtocolError::Stranger(why.to_string()))?;
     let serve = async {
         let Some(RelayTarget::Through(mut member)) = route else {
-            return answer_admin(port, frames, Principal::User(shown, user)).await;
+            return answer_admin(port, frames, Principal::User(identity, user)).await;
         };
         let copied = tokio::io::copy_bidirectional(frames.stream(), &mut member).await;
         Ok(copied.map(drop).map_err(frame::FrameError::Io)?)

@@ -19,8 +19,7 @@ use packmaster_core::datadir::rescue;
 use packmaster_core::delays::ROUND_TRIP_MS_MAX;
 use packmaster_core::storage::{Disk, DiskError, promise, whole};
 use packmaster_core::types::NodeId;
-use packmaster_proto::control;
-use packmaster_proto::control::{Hello, Lane};
+use packmaster_proto::control::{self, Hello, Lane};
 use slog::{Logger, warn};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -31,11 +30,9 @@ use super::hello::{HelloError, OwnIdentity};
 use crate::config::{Config, Member};
 use crate::disk::posix::PosixDisk;
 use crate::enrolment::home::EnrolmentDirectory;
-use crate::net::frame;
-use crate::net::frame::{FrameError, FrameReader, HELLO_BYTES_MAX};
+use crate::net::frame::{self, FrameError, FrameReader, HELLO_BYTES_MAX};
 use crate::node::admin::enrolment::{is_joining, why_not_admitted};
-use crate::node::datadir::identity;
-use crate::node::datadir::identity::IdentityError;
+use crate::node::datadir::identity::{self, IdentityError};
 use crate::node::datadir::prepare::{PrepareError, make_private};
 use crate::runtime::startup;
 use crate::runtime::systemd::CANNOT_JOIN;
@@ -106,10 +103,8 @@ pub async fn complete(
     let mut me = config.me().clone();
     // A different name at the same address is a rename. At another address, this may be a copied data directory.
     let was_named = |id| {
-        state
-            .as_ref()
-            .and_then(|state| state.member(id))
-            .is_some_and(|member| member.answers_to(&me.name))
+        let member = state.as_ref().and_then(|state| state.member(id));
+        member.is_some_and(|member| member.answers_to(&me.name))
     };
     let is_another =
         |member: &Member| member.name != me.name && member.peer != me.peer && !was_named(member.id);
@@ -123,8 +118,8 @@ pub async fn complete(
     let named =
         members.iter().find(|member| own_id.map_or(member.name == me.name, |id| member.id == id));
     // The configured role is only used by `ctl member add`. A node that is not listed creates a cluster, as its voter.
-    (me.id, me.role) = named.map_or((me.id, Role::Voter), |member| (member.id, member.role));
-    me.id = own_id.unwrap_or(me.id);
+    me.role = named.map_or(Role::Voter, |member| member.role);
+    me.id = own_id.or(named.map(|member| member.id)).unwrap_or(me.id);
     config.node = me.id;
     members.retain(|member| member.id != me.id);
     members.push(me);
@@ -144,10 +139,8 @@ fn announce(disk: &dyn Disk, name: &str, new: [u8; 16]) -> Result<[u8; 16], Disk
         let mut bytes = vec![0; new.len() + name.len()];
         if file.len()? == bytes.len() as u64 {
             file.read_at(0, &mut bytes)?;
-            uuid = bytes
-                .strip_suffix(name.as_bytes())
-                .and_then(|stored| stored.try_into().ok())
-                .unwrap_or(new);
+            let stored = bytes.strip_suffix(name.as_bytes());
+            uuid = stored.and_then(|stored| stored.try_into().ok()).unwrap_or(new);
         }
     }
     // Always written, since an earlier process may have exited before its sync.
@@ -182,35 +175,29 @@ async fn wait_for_members(
         let known = members.iter().map(|member| &member.peer);
         let addresses = config.join.iter().flatten().chain(known);
         let why = match ask_all(addresses, &me, guard).await {
-            Ok(told) if has_id || told.iter().any(|member| member.name == me.name) => {
-                return Ok(told);
+            Ok(reported) if has_id || reported.iter().any(|member| member.name == me.name) => {
+                return Ok(reported);
             }
-            Ok(told) => {
-                members = told;
+            Ok(reported) => {
+                members = reported;
                 if is_joining(config) {
-                    let waits = "it was invited, and waits to be admitted".to_owned();
+                    let invited = "it was invited, and waits to be admitted".to_owned();
                     startup::waiting(
-                        &why_not_admitted().map_or(waits, |why| format!("{CANNOT_JOIN}: {why}")),
+                        &why_not_admitted().map_or(invited, |why| format!("{CANNOT_JOIN}: {why}")),
                     );
                     sleep(ASK_EVERY).await;
                     continue;
                 }
-                format!(
-                    "it is not a member yet. To add it: packmaster ctl member add {}",
-                    quoted(&me.name)
-                )
+                let name = quoted(&me.name);
+                format!("it is not a member yet. To add it: packmaster ctl member add {name}")
             }
             Err(failures) => {
-                let remedy = match has_id {
-                    true => {
-                        "If the members are lost for good, stop this node and see `packmaster ctl rescue show --help`"
-                    }
-                    false if EnrolmentDirectory::of_node(config).is_some() => {
-                        "If this node was removed, it needs a new invitation: packmaster invite"
-                    }
-                    false => {
-                        "Only if there has never been a cluster, stop one node and run `packmaster cluster init` for it"
-                    }
+                let remedy = if has_id {
+                    "If the members are lost for good, stop this node and see `packmaster ctl rescue show --help`"
+                } else if EnrolmentDirectory::of_node(config).is_some() {
+                    "If this node was removed, it needs a new invitation: packmaster invite"
+                } else {
+                    "Only if there has never been a cluster, stop one node and run `packmaster cluster init` for it"
                 };
                 format!(
                     "no member answers ({}). Check that the addresses in `join` are up to date. {remedy}",
@@ -249,20 +236,20 @@ async fn ask_all(
     me: &OwnIdentity,
     guard: &TransportSecurity,
 ) -> Result<Vec<control::Member>, Vec<String>> {
-    let mut asked = JoinSet::new();
+    let mut queries = JoinSet::new();
     for address in
         addresses.filter(|address| **address != me.member.peer).cloned().collect::<BTreeSet<_>>()
     {
         let me = me.clone();
         let guard = guard.clone();
-        asked.spawn(async move {
+        queries.spawn(async move {
             let answer = timeout(ANSWER_WITHIN, ask(&address, &me, &guard)).await;
             (answer.unwrap_or(Err(MemberQueryError::Silent)), address)
         });
     }
     let mut answers = Vec::new();
     let mut failures = Vec::new();
-    for (answer, address) in asked.join_all().await {
+    for (answer, address) in queries.join_all().await {
         match answer {
             Ok(hello) => answers.push(hello),
             Err(why) => failures.push(printable(&format!("{address}: {why}"))),
@@ -277,13 +264,8 @@ async fn ask_all(
             member.name.clone_from(&me.name);
         }
     }
-    Ok(newest
-        .members
-        .into_iter()
-        .filter(is_member)
-        .take(MEMBERS_MAX)
-        .chain(newest.member)
-        .collect())
+    let members = newest.members.into_iter().filter(is_member).take(MEMBERS_MAX);
+    Ok(members.chain(newest.member).collect())
 }
 
 async fn ask(
@@ -294,13 +276,11 @@ async fn ask(
     let mut socket = guard.connect(TcpStream::connect(address).await?).await?;
     frame::send(&mut socket, &me.hello(Lane::Control)).await?;
     // A refusal of our certificate becomes visible only at this read.
-    let answer =
-        FrameReader::new(&mut socket).next(HELLO_BYTES_MAX).await.map_err(
-            |error| match &error {
-                FrameError::Io(io) if let Some(why) = explain(io) => MemberQueryError::Refused(why),
-                _ => error.into(),
-            },
-        )?;
+    let answer = FrameReader::new(&mut socket).next(HELLO_BYTES_MAX).await;
+    let answer = answer.map_err(|error| match &error {
+        FrameError::Io(io) if let Some(why) = explain(io) => MemberQueryError::Refused(why),
+        _ => error.into(),
+    })?;
     let hello: Hello = frame::decode("hello", answer.ok_or(MemberQueryError::Silent)?)?;
     // The text of a starting node's refusal may quote this node's own text.
     if hello.is_starting {
@@ -308,8 +288,8 @@ async fn ask(
     }
     me.check_version_and_cluster(&hello, false)?;
     let Some(member) = &hello.member else { return Err(MemberQueryError::Refused(hello.refused)) };
-    if let Some(shown) = socket.identity()? {
-        me.check_certificate(&shown, &member.name)?;
+    if let Some(identity) = socket.identity()? {
+        me.check_certificate(&identity, &member.name)?;
     }
     if hello.last_node == 0 { Err(MemberQueryError::NoCluster) } else { Ok(hello) }
 }

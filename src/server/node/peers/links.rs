@@ -48,8 +48,7 @@ use crate::net::connection::{Connection, UnsentBytes};
 use crate::net::frame;
 use crate::net::route::{ConnectFailure, PeerConnector};
 use crate::net::sockets::ShutdownReceiver;
-use crate::node::clients::limits;
-use crate::node::clients::limits::LimitHitCounters;
+use crate::node::clients::limits::{self, LimitHitCounters};
 use crate::runtime::reactor::InputSender;
 use crate::security::TransportSecurity;
 use crate::system::lock;
@@ -59,7 +58,6 @@ mod elsewhere;
 
 use elsewhere::MemberConnectors;
 
-/// Greatest length of one write in bytes.
 const WRITE_BYTES: usize = 1 << 20;
 const BATCH_MAX: usize = 256;
 /// A master counts as busy for about a second after its last message for clients.
@@ -72,7 +70,7 @@ const ROUND_BYTES: usize = 64 << 10;
 pub struct Links {
     links: BTreeMap<NodeId, LinksToPeer>,
     bells: InboundPeerNotifier,
-    wiring: SharedLinkContext,
+    pub(in crate::node) wiring: SharedLinkContext,
     tasks: JoinSet<()>,
 }
 
@@ -82,7 +80,6 @@ struct LinksToPeer {
     lanes: [LinkSender; LANES.len()],
 }
 
-/// What every link needs.
 pub struct SharedLinkContext {
     pub me: OwnIdentity,
     pub guard: TransportSecurity,
@@ -105,8 +102,9 @@ struct LinkSender {
     peer: NodeId,
     lane: Lane,
     limits: Arc<LimitHitCounters>,
-    /// The short messages of this round. `round_era` is their era (see `SharedLinkState::era`).
+    /// The short messages of this round.
     round: BytesMut,
+    /// The value of `SharedLinkState::queue_version` when they were added.
     round_era: u64,
 }
 
@@ -115,16 +113,13 @@ struct LinkSender {
 struct SharedLinkState {
     /// Whether new messages are queued; otherwise they are dropped.
     accepts: AtomicBool,
-    /// A counter that grows when queued messages become obsolete. Messages queued in an earlier era are dropped unless
+    /// A counter that grows when queued messages become obsolete. Messages of an earlier version are dropped unless
     /// a part of them was sent: they were meant for a lost connection, and perhaps for a process that is gone.
     era: AtomicU64,
     queued_bytes: AtomicUsize,
     queued_bytes_max: usize,
-    /// Whether there is a connection.
     connected: AtomicBool,
-    /// Whether pulses are sent on the connection.
     pulses: AtomicBool,
-    /// How many of the next pulses use the shorter interval.
     busy_pulses: AtomicU64,
     /// The connection, while the task sends on it.
     line: Mutex<Option<Arc<Connection>>>,
@@ -142,13 +137,12 @@ struct QueuedMessage {
     charge: QueuedBytesGuard,
 }
 
-/// The contents of a `QueuedMessage`.
 enum QueuedPayload {
     Message(Box<PeerMessage>),
     /// Encoded messages.
     Frames(Bytes),
     /// The rest of messages that this connection has not accepted. It may begin in the middle of a message, so it must
-    /// be sent next on the same connection, whatever its era, and is useless for any other.
+    /// be sent next on the same connection, whatever its version, and is useless for any other.
     Rest(Weak<Connection>, Bytes),
 }
 
@@ -190,11 +184,10 @@ impl InboundPeerNotifier {
 }
 
 impl Links {
-    /// Creates no links until the first `connect`. The core requests that at its start, when it knows who has moved.
+    /// Creates no links until the first `sync_with_address_book`. The core requests that at its start, when it knows
+    /// who has moved.
     pub fn new(wiring: SharedLinkContext) -> Links {
-        let links = BTreeMap::new();
-        let tasks = JoinSet::new();
-        Links { links, bells: InboundPeerNotifier::default(), wiring, tasks }
+        Links { links: BTreeMap::new(), bells: Default::default(), wiring, tasks: JoinSet::new() }
     }
 
     pub fn bells(&self) -> InboundPeerNotifier {
@@ -262,10 +255,8 @@ impl Links {
                 turned_away: None,
             };
             self.tasks.spawn_on(dialler.run(), runtime);
-            let round = BytesMut::new();
-            let round_era = 0;
             let limits = limits.clone();
-            LinkSender { queue, gate, peer: peer.id, lane, limits, round, round_era }
+            LinkSender { queue, gate, peer: peer.id, lane, limits, round: BytesMut::new(), round_era: 0 }
         });
         lock(&self.bells.0).insert(peer.id, gates[Lane::Control as usize].clone());
         self.links.insert(peer.id, LinksToPeer { addresses, lanes });
@@ -320,23 +311,21 @@ impl LinkSender {
         let gate = &self.gate;
         // Nothing waits and nothing is being written: only this thread adds data, and the task subtracts it after
         // writing.
-        let (waits, bytes) = if gate.queued_bytes.load(Ordering::Acquire) == 0
+        let (bytes, payload) = if gate.queued_bytes.load(Ordering::Acquire) == 0
             && gate.era.load(Ordering::Acquire) == self.round_era
             && let Some(line) = &*lock(&gate.line)
         {
             match line.try_send(frames) {
                 UnsentBytes::Nothing => return,
-                UnsentBytes::All(frames) => (QueuedPayload::Frames(frames.clone()), frames.len()),
+                UnsentBytes::All(frames) => (frames.len(), QueuedPayload::Frames(frames)),
                 UnsentBytes::Rest(rest) => {
-                    let bytes = rest.len();
-                    (QueuedPayload::Rest(Arc::downgrade(line), rest), bytes)
+                    (rest.len(), QueuedPayload::Rest(Arc::downgrade(line), rest))
                 }
             }
         } else {
-            let bytes = frames.len();
-            (QueuedPayload::Frames(frames), bytes)
+            (frames.len(), QueuedPayload::Frames(frames))
         };
-        self.enqueue(waits, bytes, self.round_era);
+        self.enqueue(payload, bytes, self.round_era);
     }
 
     fn enqueue(&self, waits: QueuedPayload, bytes: usize, era: u64) {
@@ -360,7 +349,6 @@ impl LinkSender {
 }
 
 impl SharedLinkState {
-    /// Starts a new era, so that the messages queued so far are not sent.
     fn new_era(&self) {
         self.era.fetch_add(1, Ordering::AcqRel);
     }
@@ -372,11 +360,7 @@ impl SharedLinkState {
     }
 
     fn new(queued_bytes_max: usize) -> SharedLinkState {
-        SharedLinkState {
-            accepts: AtomicBool::new(true),
-            queued_bytes_max,
-            ..SharedLinkState::default()
-        }
+        SharedLinkState { accepts: AtomicBool::new(true), queued_bytes_max, ..Default::default() }
     }
 }
 
@@ -401,7 +385,6 @@ struct OutboundLinkTask {
     log: Logger,
     /// The link has been open. On the control link: the core considers the peer connected.
     up: bool,
-    /// An attempt to connect has failed, and that was logged.
     failing: bool,
     /// The last attempt has met a certificate of another CA, and the core knows that.
     meets_other_authority: bool,
@@ -409,7 +392,6 @@ struct OutboundLinkTask {
     turned_away: Option<(Instant, bool)>,
 }
 
-/// Why a link's connection has ended.
 enum LinkEnd {
     /// This node has closed the queue, and everything was sent.
     Finished,
@@ -428,10 +410,8 @@ async fn next_batch(
         let is_busy = gate.busy_pulses.load(Ordering::Relaxed) > 0;
         gate.busy_pulses.fetch_sub(is_busy.into(), Ordering::Relaxed);
         let after_ms = if is_busy { BUSY_PULSE_EVERY_MS } else { PULSE_EVERY_MS };
-        if timeout(Duration::from_millis(after_ms), queued.recv_many(batch, BATCH_MAX))
-            .await
-            .is_ok()
-        {
+        let pause = Duration::from_millis(after_ms);
+        if timeout(pause, queued.recv_many(batch, BATCH_MAX)).await.is_ok() {
             return Ok(());
         }
         let mut pulse = BytesMut::new();

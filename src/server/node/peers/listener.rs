@@ -40,7 +40,9 @@ use crate::node::admin::enrolment::Move;
 use crate::node::clients::limits::ClientConnectionQuota;
 use crate::node::clients::proxy_link::ProxyLinks;
 use crate::runtime::reactor::InputSender;
-use crate::security::{HandshakeError, MaybeTlsStream, Principal, Role, TransportSecurity};
+use crate::security::{
+    HandshakeError, Identity, MaybeTlsStream, Principal, Role, TransportSecurity,
+};
 use crate::telemetry::log::LogThrottle;
 
 mod admin_requests;
@@ -48,7 +50,6 @@ mod authentication;
 mod latest_connections;
 mod read_half;
 
-/// The state that all connections on the peer port share.
 pub struct PeerPortContext {
     pub book: AddressBook,
     pub me: OwnIdentity,
@@ -68,7 +69,6 @@ pub struct PeerPortContext {
 }
 
 impl PeerPortContext {
-    /// The rules for connections that are accepted now.
     fn accepting(&self) -> TransportSecurity {
         if self.gateway.enrolment().is_some_and(|enrolment| enrolment.is_private()) {
             self.guard.lenient()
@@ -90,8 +90,8 @@ impl PeerPortContext {
 pub struct RefusalLogThrottles([LogThrottle; 7]);
 
 impl RefusalLogThrottles {
-    fn of(&self, wrong: &ProtocolError) -> &LogThrottle {
-        &self.0[match wrong {
+    fn of(&self, error: &ProtocolError) -> &LogThrottle {
+        &self.0[match error {
             ProtocolError::Frame(_) => 0,
             ProtocolError::Mute => 1,
             ProtocolError::Stranger(_) => 2,
@@ -185,18 +185,18 @@ async fn serve(port: Arc<PeerPortContext>, stream: TcpStream, from: SocketAddr, 
         ) => {
             debug!(port.log, "connection on the peer port lost"; "from" => from, "why" => %error);
         }
-        Err(wrong) => {
-            if let ProtocolError::Handshake(HandshakeError::Refused(_)) = wrong
+        Err(error) => {
+            if let ProtocolError::Handshake(HandshakeError::Refused(_)) = error
                 && let Some(enrolment) = port.gateway.enrolment()
             {
                 enrolment.note_refused_handshake(from.ip().to_canonical());
             }
             // Invalid frames also come from admitted members.
-            if !matches!(wrong, ProtocolError::Frame(_) | ProtocolError::UnknownKind) {
+            if !matches!(error, ProtocolError::Frame(_) | ProtocolError::UnknownKind) {
                 port.admission.count(PortKind::Peer);
             }
-            if let Some(left_out) = port.refusals.of(&wrong).line() {
-                warn!(port.log, "connection on the peer port closed"; "from" => from, "why" => %wrong,
+            if let Some(left_out) = port.refusals.of(&error).line() {
+                warn!(port.log, "connection on the peer port closed"; "from" => from, "why" => %error,
                     "lines_left_out" => left_out);
             }
         }
@@ -216,10 +216,8 @@ async fn converse(
         _ = &mut place => return Err(ProtocolError::Crowded),
     };
     let (mut frames, first) = greeted.map_err(|_| ProtocolError::Mute)??;
-    let Some(first) = first else {
-        // Somebody has only checked whether the port is open.
-        return Ok(());
-    };
+    // Without a first message, somebody has only checked whether the port is open.
+    let Some(first) = first else { return Ok(()) };
     if frames.stream().is_entry() {
         return tokio::select! {
             ended = super::entry::converse(port, frames, first, from.ip().to_canonical()) => ended,
@@ -227,40 +225,9 @@ async fn converse(
         };
     }
     let hello: Hello = frame::decode("hello", first)?;
-    let lane = Lane::try_from(hello.lane).unwrap_or(Lane::Control);
-    let certificate = frames.stream().peer_certificate();
-    let identified = match identify(&port.accepting(), &port.me.cluster, frames.stream()) {
-        Ok(shown) => host_user(port, &hello, shown.as_ref(), ends).await.map(|user| (shown, user)),
-        Err(refusal) => Err(refusal),
-    };
-    let (shown, user) = match identified {
-        Ok(identified) => identified,
-        Err((why, needs_tls)) => {
-            // An unauthenticated caller learns only what it needs to connect correctly.
-            let answer = Hello {
-                cluster: port.me.cluster.clone(),
-                node: port.me.node.0,
-                refused: why.clone(),
-                needs_tls,
-                program_version: String::new(),
-                ..versions::hello()
-            };
-            frame::send(frames.stream(), &answer).await.map_err(FrameError::Io)?;
-            return Err(ProtocolError::Stranger(why));
-        }
-    };
-    let admitted =
-        port.me.admit(&hello, &port.book).map_err(|why| ProtocolError::Stranger(why.to_string()));
-    let admitted = admitted.and_then(|visitor| {
-        let certified = shown
-            .as_ref()
-            .filter(|_| user.is_none())
-            .map(|identity| port.me.certify(&visitor, identity, &port.book));
-        certified
-            .unwrap_or(Ok(()))
-            .map_err(|why| ProtocolError::WrongCertificate(why.to_string()))?;
-        Ok(visitor)
-    });
+    let (identity, user) = authenticate(port, frames.stream(), &hello, ends).await?;
+    // A relayed user comes with the certificate of a member, which `host_user` has checked.
+    let admitted = admit(port, &hello, if user.is_none() { identity.as_ref() } else { None });
     let counted = matches!(admitted, Ok(PeerKind::Proxy)).then(|| port.quota.take()).flatten();
     let refused = match &admitted {
         Ok(PeerKind::Proxy) if counted.is_none() => {
@@ -268,32 +235,17 @@ async fn converse(
         }
         Ok(PeerKind::Admin | PeerKind::Proxy) => None,
         Ok(PeerKind::Peer { node, disk_uuid, .. }) => {
-            turned_away(port, (*node, *disk_uuid), &hello, from, shown.is_some())
+            turned_away(port, (*node, *disk_uuid), &hello, from, identity.is_some())
         }
-        Ok(PeerKind::Newcomer(member)) => Some(format!(
-            "{} is not a member of this cluster. To add it: packmaster ctl member add {}",
-            printable(&member.name),
-            quoted(&member.name)
-        )),
+        Ok(PeerKind::Newcomer(member)) => Some(not_a_member_message(&member.name)),
         Err(why) => Some(why.to_string()),
     };
-    // Build the hello before reading the members: its greatest member id must be no newer than that list.
-    let mut hello_back = port.me.hello(lane);
-    if let Some((member, peer)) = hello_back
-        .member
-        .as_mut()
-        .zip(port.gateway.enrolment().and_then(|enrolment| enrolment.moved_to()))
-    {
-        member.peer = peer;
-    }
-    let members = if lane == Lane::Control { port.book.told() } else { Vec::new() };
-    let refused_text = refused.clone().unwrap_or_default();
-    let answer = Hello { refused: refused_text, members, proxy: hello.proxy, ..hello_back };
+    let certificate = frames.stream().peer_certificate();
+    let answer = hello_in_reply(port, &hello, refused.clone().unwrap_or_default());
     frame::send(frames.stream(), &answer).await.map_err(FrameError::Io)?;
     let address = from.ip().to_canonical();
-    let shown = user
-        .or(shown.map(|identity| Principal::Certificate(identity, address)))
-        .unwrap_or(Principal::Address(address));
+    let certified = identity.map(|identity| Principal::Certificate(identity, address));
+    let principal = user.or(certified).unwrap_or(Principal::Address(address));
     match admitted? {
         PeerKind::Newcomer(member) => {
             // The newcomer's ids are meaningful only if it belongs to this cluster.
@@ -305,49 +257,116 @@ async fn converse(
         PeerKind::Peer { .. } | PeerKind::Proxy if refused.is_some() => Ok(()),
         PeerKind::Proxy => {
             drop(place);
-            serve_proxy(port, frames, &shown).await
+            serve_proxy(port, frames, &principal).await
         }
         PeerKind::Admin => tokio::select! {
-            ended = answer_admin(port, frames, shown) => ended,
-            why = port.guard.until_refused(&certificate, false) => {
-                Err(ProtocolError::WrongCertificate(why))
-            }
+            ended = answer_admin(port, frames, principal) => ended,
+            why = port.guard.until_refused(&certificate, false) => Err(ProtocolError::WrongCertificate(why)),
             _ = place => Err(ProtocolError::Crowded),
         },
         PeerKind::Peer { node, lane, disk_uuid } => {
             // Members do not occupy the limited slots for unidentified connections.
             drop(place);
-            debug!(port.log, "a peer has connected"; "from" => from, "node" => node.0, "lane" => lane.as_str_name());
-            let (number, replaced) = port.current.enter(node, lane);
-            if lane == Lane::Control {
-                port.bells.opened(node);
-            }
-            let ended = tokio::select! {
-                ended = take_messages(port, frames, MessageSource { node, disk_uuid, lane }) => ended,
-                () = replaced.notified() => Ok(()),
-                // The peer was only configured, or assumed to be a newer member. It asks to join when it reconnects.
-                () = port.book.until_unlisted(node) => Ok(()),
-                why = port.guard.until_refused(&certificate, true) => {
-                    Err(ProtocolError::WrongCertificate(why))
-                }
-            };
-            // The end of a replaced connection says nothing about the peer.
-            if port.current.leave(node, lane, number) && lane == Lane::Control {
-                info!(port.log, "a peer's control connection has closed"; "node" => node.0);
-                port.bells.closed(node);
-            }
-            ended
+            serve_member(port, frames, MessageSource { node, disk_uuid, lane }, from).await
         }
     }
+}
+
+/// Returns whom the certificate names, and the host's user behind the connection. Sends a refusal if that fails.
+async fn authenticate(
+    port: &PeerPortContext,
+    socket: &mut MaybeTlsStream,
+    hello: &Hello,
+    ends: (SocketAddr, SocketAddr),
+) -> Result<(Option<Identity>, Option<Principal>), ProtocolError> {
+    let (why, needs_tls) = match identify(&port.accepting(), &port.me.cluster, socket) {
+        Ok(identity) => match host_user(port, hello, identity.as_ref(), ends).await {
+            Ok(user) => return Ok((identity, user)),
+            Err(refusal) => refusal,
+        },
+        Err(refusal) => refusal,
+    };
+    // An unauthenticated caller learns only what it needs to connect correctly.
+    let answer = Hello {
+        cluster: port.me.cluster.clone(),
+        node: port.me.node.0,
+        refused: why.clone(),
+        needs_tls,
+        program_version: String::new(),
+        ..versions::hello()
+    };
+    frame::send(socket, &answer).await.map_err(FrameError::Io)?;
+    Err(ProtocolError::Stranger(why))
+}
+
+/// Checks the hello, and that the certificate of `identity` allows what the hello claims.
+fn admit(
+    port: &PeerPortContext,
+    hello: &Hello,
+    identity: Option<&Identity>,
+) -> Result<PeerKind, ProtocolError> {
+    let admitted = port.me.admit(hello, &port.book);
+    let visitor = admitted.map_err(|why| ProtocolError::Stranger(why.to_string()))?;
+    if let Some(identity) = identity {
+        let certified = port.me.certify(&visitor, identity, &port.book);
+        certified.map_err(|why| ProtocolError::WrongCertificate(why.to_string()))?;
+    }
+    Ok(visitor)
+}
+
+fn not_a_member_message(name: &str) -> String {
+    let command = format!("packmaster ctl member add {}", quoted(name));
+    format!("{} is not a member of this cluster. To add it: {command}", printable(name))
+}
+
+fn hello_in_reply(port: &PeerPortContext, hello: &Hello, refused: String) -> Hello {
+    let lane = Lane::try_from(hello.lane).unwrap_or(Lane::Control);
+    // Build the hello before reading the members: its greatest member id must be no newer than that list.
+    let mut own = port.me.hello(lane);
+    let moved_to = port.gateway.enrolment().and_then(|enrolment| enrolment.moved_to());
+    if let Some((member, peer)) = own.member.as_mut().zip(moved_to) {
+        member.peer = peer;
+    }
+    let members = if lane == Lane::Control { port.book.told() } else { Vec::new() };
+    Hello { refused, members, proxy: hello.proxy, ..own }
+}
+
+async fn serve_member(
+    port: &PeerPortContext,
+    mut frames: FrameReader<MaybeTlsStream>,
+    source: MessageSource,
+    from: SocketAddr,
+) -> Result<(), ProtocolError> {
+    let MessageSource { node, lane, .. } = source;
+    let certificate = frames.stream().peer_certificate();
+    debug!(port.log, "a peer has connected"; "from" => from, "node" => node.0, "lane" => lane.as_str_name());
+    let (number, replaced) = port.current.enter(node, lane);
+    if lane == Lane::Control {
+        port.bells.opened(node);
+    }
+    let ended = tokio::select! {
+        ended = take_messages(port, frames, source) => ended,
+        () = replaced.notified() => Ok(()),
+        // The peer was only configured, or assumed to be a newer member. It asks to join when it reconnects.
+        () = port.book.until_unlisted(node) => Ok(()),
+        why = port.guard.until_refused(&certificate, true) => Err(ProtocolError::WrongCertificate(why)),
+    };
+    let was_newest = port.current.leave(node, lane, number);
+    // The end of a replaced connection says nothing about the peer.
+    if was_newest && lane == Lane::Control {
+        info!(port.log, "a peer's control connection has closed"; "node" => node.0);
+        port.bells.closed(node);
+    }
+    ended
 }
 
 async fn serve_proxy(
     port: &PeerPortContext,
     mut frames: FrameReader<MaybeTlsStream>,
-    shown: &Principal,
+    principal: &Principal,
 ) -> Result<(), ProtocolError> {
     let certificate = frames.stream().peer_certificate();
-    let peer = match shown {
+    let peer = match principal {
         Principal::Address(address) => address.to_string(),
         certified => certified.asked_by(""),
     };
@@ -367,11 +386,8 @@ async fn greet(
 ) -> Result<(FrameReader<MaybeTlsStream>, Option<Bytes>), ProtocolError> {
     let mut frames = FrameReader::new(port.handshakes.accept(port.accepting(), stream).await?);
     // A node sends its revocation lists on an enrolment connection.
-    let is_long = frames.stream().is_entry()
-        && frames
-            .stream()
-            .identity()
-            .is_ok_and(|shown| shown.is_some_and(|shown| shown.role == Role::Node));
+    let is_node = |identity: Option<Identity>| identity.is_some_and(|own| own.role == Role::Node);
+    let is_long = frames.stream().is_entry() && frames.stream().identity().is_ok_and(is_node);
     let first = frames.next(if is_long { ADMIN_BYTES_MAX } else { HELLO_BYTES_MAX }).await?;
     Ok((frames, first))
 }

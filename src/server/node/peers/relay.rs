@@ -46,10 +46,9 @@ pub(super) async fn open(
         let stream = TcpStream::connect(address).await.ok()?;
         stream.set_nodelay(true).ok()?;
         let mut frames = FrameReader::new(port.guard.connect(stream).await.ok()?);
-        let shown = frames.stream().identity().ok()??;
-        port.me
-            .check_certificate(&shown, &port.book.certified_name(member.id, &shown.name))
-            .ok()?;
+        let identity = frames.stream().identity().ok()??;
+        let name = port.book.certified_name(member.id, &identity.name);
+        port.me.check_certificate(&identity, &name).ok()?;
         frame::send(frames.stream(), &hello).await.ok()?;
         let answer: Hello =
             frame::decode("hello", frames.next(HELLO_BYTES_MAX).await.ok()??).ok()?;
@@ -62,14 +61,18 @@ pub(super) async fn open(
 pub(super) fn relayed_user(
     port: &PeerPortContext,
     hello: &Hello,
-    shown: &Identity,
+    identity: &Identity,
 ) -> Option<Principal> {
     port.gateway.enrolment()?;
-    let user = hello.on_behalf_of.as_ref().filter(|_| hello.node == 0 && !hello.proxy)?;
-    let is_it =
-        |id| port.me.check_certificate(shown, &port.book.certified_name(id, &shown.name)).is_ok();
-    port.book.members().into_iter().find(|member| is_it(member.id))?;
+    if hello.node != 0 || hello.proxy {
+        return None;
+    }
+    let user = hello.on_behalf_of.as_ref()?;
+    let is_certified_as = |id| {
+        port.me.check_certificate(identity, &port.book.certified_name(id, &identity.name)).is_ok()
+    };
+    port.book.members().into_iter().find(|member| is_certified_as(member.id))?;
     let role = Role::from_str(&user.role, false).ok()?;
     let name = printable(&user.name);
-    Some(Principal::User(Identity { cluster: shown.cluster.clone(), role, name }, user.uid))
+    Some(Principal::User(Identity { cluster: identity.cluster.clone(), role, name }, user.uid))
 }

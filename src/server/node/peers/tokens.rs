@@ -21,7 +21,6 @@ use packmaster_proto::control::Hello;
 
 use crate::system::lock;
 
-/// Length of a token in bytes.
 const LEN: usize = 16;
 /// Number of unproved tokens kept for a member. It is limited, since anyone can send such tokens.
 const CLAIMED_MAX: usize = 3;
@@ -37,7 +36,6 @@ const NAME_LAGS: Duration = Duration::from_secs(45);
 #[derive(Clone, Default)]
 pub struct AddressValidationTokens(Arc<Mutex<BTreeMap<NodeId, PeerTokenState>>>);
 
-/// A random token.
 fn new_token() -> Result<Bytes, getrandom::Error> {
     let mut token = [0; LEN];
     getrandom::fill(&mut token)?;
@@ -53,11 +51,9 @@ struct PeerTokenState {
     proved: Option<Bytes>,
     /// Tokens from other connections, oldest first.
     claimed: VecDeque<Bytes>,
-    /// When connections in the peer's name were first and last refused.
     turned_away: Option<(Instant, Instant)>,
 }
 
-/// The result of checking a hello's tokens.
 #[derive(Debug, PartialEq)]
 pub struct TokenCheckResult {
     /// The hello comes from the process at the member's address.
@@ -80,7 +76,6 @@ impl AddressValidationTokens {
         Ok(AddressValidationTokens(Arc::new(Mutex::new(all))))
     }
 
-    /// Creates the token for a member that has joined.
     pub fn add(&self, peer: NodeId) {
         let new = || PeerTokenState {
             ours: new_token().expect("there was one at the start"),
@@ -96,7 +91,6 @@ impl AddressValidationTokens {
         }
     }
 
-    /// Adds our token to the hello of a connection to `peer`'s address.
     pub fn put(&self, peer: NodeId, hello: &mut Hello) {
         if let Some(peer) = lock(&self.0).get(&peer) {
             hello.token = peer.ours.clone();
@@ -111,9 +105,9 @@ impl AddressValidationTokens {
             return TokenCheckResult { proved: false, news: false, stranger: true };
         };
         let token = Some(&hello.token).filter(|token| token.len() == LEN);
-        let known =
-            |token: &&Bytes| peer.proved.as_ref() == Some(*token) || peer.claimed.contains(*token);
-        let news = token.filter(|token| !known(token)).is_some();
+        let is_known =
+            peer.proved.as_ref() == Some(&hello.token) || peer.claimed.contains(&hello.token);
+        let news = token.is_some() && !is_known;
         let proved = hello.shown.contains(&peer.ours);
         if proved {
             peer.turned_away = None;
@@ -121,8 +115,8 @@ impl AddressValidationTokens {
             peer.proved = token.cloned().or(peer.proved.take());
             return TokenCheckResult { proved, news, stranger: false };
         }
-        if let Some(token) = token.filter(|_| news) {
-            peer.claimed.push_back(token.clone());
+        if news {
+            peer.claimed.push_back(hello.token.clone());
             if peer.claimed.len() > CLAIMED_MAX {
                 peer.claimed.pop_front();
             }

@@ -51,11 +51,9 @@ impl MountCheck {
             *self = MountCheck { url_changed, ..MountCheck::default() };
         }
         let Some(path) = local_path(&orders.url).filter(|path| path.is_absolute()) else { return };
-        let last_access = self.last_result().directory.map(|directory| directory.access());
-        let every = if last_access == Some(DirectoryAccess::InUse) {
-            CHECK_EVERY
-        } else {
-            CHECK_UNUSED_EVERY
+        let every = match self.last_result().directory.map(|directory| directory.access()) {
+            Some(DirectoryAccess::InUse) => CHECK_EVERY,
+            _ => CHECK_UNUSED_EVERY,
         };
         let is_running = Arc::strong_count(&self.state) > 1;
         if is_running || self.began.is_some_and(|at| at.elapsed() < every) {
@@ -82,10 +80,8 @@ impl MountCheck {
                 uid: rustix::process::geteuid().as_raw(),
                 is_service: service_hint::is_service(),
             };
-            *lock(&state) = MountState {
-                is_unseen: !folders.is_empty() && seen.is_none(),
-                directory: Some(directory),
-            };
+            let is_unseen = !folders.is_empty() && seen.is_none();
+            *lock(&state) = MountState { is_unseen, directory: Some(directory) };
         });
     }
 }

@@ -102,7 +102,6 @@ impl<'a> Pruner<'a> {
         keep_us > 0 && self.next_removal_us.is_some_and(|removal_us| removal_us <= since_us)
     }
 
-    /// Whether the last attempt is too recent for another one.
     fn is_pausing(&self) -> bool {
         let term = self.term;
         let Some(attempt) = *lock(&term.pruning.last_attempt) else { return false };

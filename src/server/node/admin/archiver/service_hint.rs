@@ -26,7 +26,6 @@ pub(super) fn for_archive(url: &str) -> Option<String> {
     })
 }
 
-/// Whether this process is such a service.
 pub(super) fn is_service() -> bool {
     std::env::var_os(ENVIRONMENT_FILE).is_some()
 }

@@ -12,7 +12,6 @@ use prost::Message;
 use crate::disk::private::{create_file, parent, sync_dir};
 
 const NAME: &str = "archive-state";
-/// A report in which only the progress has changed is stored at most this often.
 const PROGRESS_EVERY: Duration = Duration::from_secs(60);
 
 /// The file in the data directory that holds the newest report about the archive.
@@ -28,14 +27,8 @@ impl ArchiveReportFile {
     pub fn read(directory: &Path) -> (ArchiveReportFile, Option<ArchiveReport>) {
         let path = directory.join(NAME);
         let report = fs::read(&path).ok().and_then(|bytes| ArchiveReport::decode(&bytes[..]).ok());
-        (
-            ArchiveReportFile {
-                path,
-                last: report.clone().unwrap_or_default(),
-                at: Instant::now(),
-            },
-            report,
-        )
+        let last = report.clone().unwrap_or_default();
+        (ArchiveReportFile { path, last, at: Instant::now() }, report)
     }
 
     pub fn update(&mut self, report: &ArchiveReport) -> io::Result<()> {

@@ -16,7 +16,6 @@ use crate::system::lock;
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// The archive is listed this often, and whenever the writer has seen a change.
 const REVIEW_EVERY: Duration = Duration::from_secs(86_400);
-/// While there is a fault or an error, the archive is listed this often.
 const REVIEW_IN_TROUBLE_EVERY: Duration = Duration::from_secs(600);
 
 /// The state of the thread that lists, verifies and prunes the archive.
@@ -69,12 +68,12 @@ impl ArchiveMaintenance<'_> {
         let may_verify =
             term.has_uploaded.load(Ordering::Relaxed) && Instant::now() >= self.verification_due;
         let verifies = may_verify && term.health.is_verification_due(every_us, term.time().wall_us);
-        let pause = if self.has_trouble() {
-            self.term.pause(REVIEW_IN_TROUBLE_EVERY)
-        } else {
-            REVIEW_EVERY
-        };
-        let is_due = verifies || self.reviewed.elapsed() >= pause || !self.probe();
+        let pause =
+            if self.has_trouble() { term.pause(REVIEW_IN_TROUBLE_EVERY) } else { REVIEW_EVERY };
+        let mut is_due = verifies || self.reviewed.elapsed() >= pause;
+        if !is_due {
+            is_due = !self.probe();
+        }
         if !has_changed && !is_due {
             return;
         }
@@ -105,10 +104,9 @@ impl ArchiveMaintenance<'_> {
     fn review(&mut self, verifies: bool) -> Result<(), ReplicaError> {
         let term = self.term;
         let now_us = self.term.time().wall_us;
-        let keep_us = Some(term.settings.archive_keep_us).filter(|keep_us| *keep_us > 0);
-        let review = term
-            .health
-            .review(&self.store, keep_us.map_or(0, |keep_us| now_us.saturating_sub(keep_us)))?;
+        let keep_us = term.settings.archive_keep_us;
+        let since_us = if keep_us > 0 { now_us.saturating_sub(keep_us) } else { 0 };
+        let review = term.health.review(&self.store, since_us)?;
         self.pruner.on_review(&review);
         self.oldest_piece = review.oldest_piece();
         if verifies {
@@ -141,16 +139,13 @@ impl ArchiveMaintenance<'_> {
 struct PacedStore {
     store: Arc<dyn Store>,
     term: Arc<ArchiverAssignment>,
-    /// The earliest time for the next read.
     due: std::sync::Mutex<Instant>,
 }
 
 impl PacedStore {
     fn wait(&self, due: Instant) -> Result<(), SourceError> {
-        self.term
-            .rest_until(due)
-            .then_some(())
-            .ok_or_else(|| SourceError::Lost("this node is no longer the archiver".into()))
+        let ended = || SourceError::Lost("this node is no longer the archiver".into());
+        if self.term.rest_until(due) { Ok(()) } else { Err(ended()) }
     }
 }
 

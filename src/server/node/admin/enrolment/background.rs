@@ -10,7 +10,7 @@ use packmaster_core::node::io::Input;
 use packmaster_proto::admin::ConfigSet;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::control::EnrolmentReport;
-use slog::warn;
+use slog::{Logger, warn};
 use tokio::time::{Instant, sleep};
 
 use super::console::ReadinessPrinter;
@@ -50,31 +50,28 @@ pub(in crate::node) async fn run_background(
     let mut refreshed = None::<(Instant, _)>;
     failures.tell(this.blocking(|this| lock(&this.issuer).resume_storing_key()).await, &this.log);
     loop {
-        if let Some(report) = this.blocking(report).await.ok().filter(|report| *report != reported)
+        if let Ok(report) = this.blocking(report).await
+            && report != reported
         {
-            if report.original_used != reported.original_used && !report.original_used.is_empty() {
-                warn!(this.log, "a program still uses the imported file: what it writes to that file does NOT reach \
-                    the cluster. Stop that program. Renaming the file ends this warning";
-                    "file" => &report.original_used);
-            }
-            if report.key_error != reported.key_error && !report.key_error.is_empty() {
-                warn!(this.log, "this node cannot use its copy of the CA key"; "why" => &report.key_error);
-            }
+            warn_of_new_problems(&report, &reported, &this.log);
             to_core.put(Input::Enrolment(report.clone()));
             reported = report;
         }
         let Some(status) =
             status(&gateway).await.ok().filter(|status| status.own().is_some() && status.epoch > 0)
         else {
-            console.take_if(|console| joining.is_none() && console.show(None));
+            if joining.is_none() {
+                print_readiness(&mut console, None);
+            }
             sleep(SOON).await;
             continue;
         };
-        if joining.take_if(|joining| joining.show(&status)).is_some() {
-            failures.tell(
-                this.blocking(|this| this.home.change_note(|note| note.is_joining = false)).await,
-                &this.log,
-            );
+        if let Some(bar) = &joining
+            && bar.show(&status)
+        {
+            joining = None;
+            let noted = this.blocking(|this| this.home.change_note(|note| note.is_joining = false));
+            failures.tell(noted.await, &this.log);
         }
         if !settings.is_empty() && set_restored(&this, &gateway, &settings).await.is_ok() {
             settings.clear();
@@ -84,11 +81,13 @@ pub(in crate::node) async fn run_background(
         {
             pack_bytes = None;
         }
-        console.take_if(|console| joining.is_none() && console.show(Some(&status)));
+        if joining.is_none() {
+            print_readiness(&mut console, Some(&status));
+        }
         // A decision may have changed the members, and another member may have revoked a certificate.
         let ledger = this.blocking(|this| EnrolmentLedger::read(&this.home)).await.ok();
-        let seen =
-            (status.decisions, ledger, others(&status).filter(|node| node.answering).count());
+        let answering = others(&status).filter(|node| node.answering).count();
+        let seen = (status.decisions, ledger, answering);
         let is_due = refreshed
             .as_ref()
             .is_none_or(|(at, before)| at.elapsed() >= REFRESH_EVERY || *before != seen);
@@ -96,19 +95,33 @@ pub(in crate::node) async fn run_background(
             refreshed = Some((Instant::now(), seen));
             let is_member = joining.is_none();
             let to_core = to_core.clone();
-            let done = this.blocking(move |this| {
-                let reachable = stay_reachable(this, &status, &to_core);
-                if !is_member {
-                    return reachable;
-                }
-                reachable.and(refresh(this, &status)).and(list_members(this, &status))
-            });
+            let done = this.blocking(move |this| maintain(this, &status, is_member, &to_core));
             match done.await {
                 Err(_) if began.elapsed() < QUIET_AFTER_START => refreshed = None,
                 result => failures.tell(result, &this.log),
             }
         }
         sleep(if console.is_some() { SOON } else { LOOK_EVERY }).await;
+    }
+}
+
+/// Drops the printer once it has printed that the node is ready.
+fn print_readiness(console: &mut Option<ReadinessPrinter>, status: Option<&Status>) {
+    if let Some(printer) = console
+        && printer.show(status)
+    {
+        *console = None;
+    }
+}
+
+fn warn_of_new_problems(report: &EnrolmentReport, previous: &EnrolmentReport, log: &Logger) {
+    if report.original_used != previous.original_used && !report.original_used.is_empty() {
+        warn!(log, "a program still uses the imported file: what it writes to that file does NOT reach \
+            the cluster. Stop that program. Renaming the file ends this warning";
+            "file" => &report.original_used);
+    }
+    if report.key_error != previous.key_error && !report.key_error.is_empty() {
+        warn!(log, "this node cannot use its copy of the CA key"; "why" => &report.key_error);
     }
 }
 
@@ -135,9 +148,7 @@ fn report(this: &EnrolmentService) -> Result<EnrolmentReport> {
         clocks,
         is_certified: certificate.is_from(bundle.newest()),
         trusts_older: bundle.has_older(),
-        original_used: used
-            .map(|used| used.path.to_string_lossy().into_owned())
-            .unwrap_or_default(),
+        original_used: used.map_or_else(String::new, |used| used.path.display().to_string()),
     })
 }
 
@@ -160,6 +171,20 @@ async fn set_pack_bytes(
     let set = ConfigSet { name: "pack.bytes".to_owned(), value: bytes.to_string() };
     ask_core(gateway, "serve --gcbytes", Verb::ConfigSet(set)).await?;
     this.blocking(|this| this.home.change_note(|note| note.pack_bytes = None)).await
+}
+
+/// Every step runs, even after an earlier one has failed. Returns the first failure.
+fn maintain(
+    this: &EnrolmentService,
+    status: &Status,
+    is_member: bool,
+    to_core: &InputSender,
+) -> Result<()> {
+    let reachable = stay_reachable(this, status, to_core);
+    if !is_member {
+        return reachable;
+    }
+    reachable.and(refresh(this, status)).and(list_members(this, status))
 }
 
 /// Gets a new certificate or announces a new address if that is needed. Stops this node if it was removed.
@@ -186,11 +211,9 @@ pub(super) fn refresh(this: &EnrolmentService, status: &Status) -> Result<()> {
     let others = Vec::from_iter(other_holders(status));
     if has_key {
         let issuer = lock(&this.issuer);
-        take(issuer.refresh(
-            &CertificateFields::read(&this.home.files().cert)?,
-            &TrustBundle::read(&this.home.tls())?.lists(),
-            status,
-        )?)?;
+        let own = CertificateFields::read(&this.home.files().cert)?;
+        let lists = TrustBundle::read(&this.home.tls())?.lists();
+        take(issuer.refresh(&own, &lists, status)?)?;
     } else if others.is_empty() {
         return Err(EnrolmentError::NotNow("no reachable member has the CA key".to_owned()));
     }

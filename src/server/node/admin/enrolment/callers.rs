@@ -39,7 +39,6 @@ pub(in crate::node) enum EnrolmentMessage {
 pub(in crate::node) struct EnrolmentCaller<'a> {
     pub certificate: Option<CertificateFields>,
     pub address: IpAddr,
-    /// Makes the links try another address for a member.
     pub look_at: &'a (dyn Fn(NodeId, &str) + Sync),
 }
 
@@ -64,10 +63,8 @@ pub(in crate::node) async fn answer_caller(
         // The error's text has paths of this host, which a stranger must not see.
         _ if is_stranger => {
             info!(this.log, "cannot use an invitation"; "why" => %error);
-            Reply {
-                refused: "the node cannot use its CA: see the node's log".to_owned(),
-                ..Reply::default()
-            }
+            let refused = "the node cannot use its CA: see the node's log".to_owned();
+            Reply { refused, ..Reply::default() }
         }
         _ => Reply { refused: error.to_string(), ..Reply::default() },
     }
@@ -95,9 +92,8 @@ async fn answer(
     }
     if let EnrolmentMessage::Node(node_request::Kind::Recover(recover)) = call {
         let status = status(gateway).await?;
-        return this
-            .blocking(move |this| recovery::answer(this, &recover.certificate, &status))
-            .await;
+        let certificate = recover.certificate;
+        return this.blocking(move |this| recovery::answer(this, &certificate, &status)).await;
     }
     let Some(caller) =
         certificate.filter(|caller| caller.identity.cluster == this.keys.get().identity.cluster)
@@ -105,12 +101,8 @@ async fn answer(
         return refuse("this request needs a certificate of this cluster");
     };
     // A revoked certificate may not be on the revocation list yet, because signing that list needs the CA key.
-    if this
-        .blocking(|this| EnrolmentLedger::read(&this.home))
-        .await?
-        .revoked
-        .contains(&caller.serial)
-    {
+    let ledger = this.blocking(|this| EnrolmentLedger::read(&this.home)).await?;
+    if ledger.revoked.contains(&caller.serial) {
         return refuse("this certificate was revoked");
     }
     let status = status(gateway).await?;
@@ -184,18 +176,8 @@ async fn admit(
         let reason = "it was invited".to_owned();
         // The leader may still remember the address of an earlier attempt.
         let peer = lock(&this.reached).get(&node).cloned().unwrap_or_default();
-        ask_core(
-            gateway,
-            &asked_by,
-            Verb::AddMember(AddMember {
-                node,
-                peer,
-                role: role_name(role),
-                reason,
-                ..AddMember::default()
-            }),
-        )
-        .await?;
+        let add = AddMember { node, peer, role: role_name(role), reason, ..AddMember::default() };
+        ask_core(gateway, &asked_by, Verb::AddMember(add)).await?;
         let status = status(gateway).await?;
         this.blocking(move |this| lock(&this.issuer).on_admitted(&caller, &status)).await?;
     }

@@ -5,11 +5,11 @@
 
 use packmaster_core::admin::authority::{CLOCKS_APART_S_MIN, clock_difference};
 use packmaster_core::admin::model::{NodeStatus, Status};
-use packmaster_proto::control::{ClockReading, OddityKind};
+use packmaster_proto::control::ClockReading;
 use packmaster_proto::entry::ReadClock;
 use packmaster_proto::entry::node_request::Kind;
 
-use super::{EnrolmentService, certified_name, others};
+use super::{EnrolmentService, certified_name, others, refusing_members};
 use crate::enrolment::call::call_node;
 use crate::enrolment::ledger::now_s;
 use crate::enrolment::{Result, refuse};
@@ -18,15 +18,12 @@ use crate::system::lock;
 
 /// Reads the clocks of the members with which the handshake fails, and keeps the readings for the status.
 pub(super) fn read_all(this: &EnrolmentService, status: &Status) {
-    let is_refusing = |node: &&NodeStatus| {
-        !node.answering && node.disbelieved.iter().any(|oddity| oddity.is(OddityKind::TurnsAway))
-    };
     let earlier = lock(&this.clocks).clone();
     // One late answer must not make a wrong clock look right. A member that has stopped no longer refuses.
     let newest = |node: &NodeStatus| {
         read(this, node).or_else(|| earlier.iter().find(|reading| reading.node == node.id).copied())
     };
-    let readings = others(status).filter(is_refusing).filter_map(newest).collect();
+    let readings = refusing_members(status).filter_map(newest).collect();
     *lock(&this.clocks) = readings;
 }
 

@@ -8,7 +8,6 @@ use packmaster_core::admin::shell::printable;
 
 use crate::outln;
 
-/// A start that takes longer than this is explained once.
 const EXPLAIN_AFTER: Duration = Duration::from_secs(5);
 
 /// Prints that the node is ready, or why it is not ready yet.
@@ -31,10 +30,8 @@ impl ReadinessPrinter {
         }
         if !self.has_explained && self.began.elapsed() >= EXPLAIN_AFTER {
             self.has_explained = true;
-            outln!(
-                "Not ready yet: {}. `packmaster status` has the details.",
-                printable(&obstacle(status))
-            );
+            let why = printable(&obstacle(status));
+            outln!("Not ready yet: {why}. `packmaster status` has the details.");
         }
         false
     }
@@ -58,8 +55,6 @@ fn obstacle(status: Option<&Status>) -> String {
     if !silent.is_empty() {
         return format!("there is no answer from {}", silent.join(", "));
     }
-    status
-        .and_then(|status| is_ready(status).err())
-        .unwrap_or(ReadinessFailure::NoMaster)
-        .to_string()
+    let failure = status.and_then(|status| is_ready(status).err());
+    failure.unwrap_or(ReadinessFailure::NoMaster).to_string()
 }

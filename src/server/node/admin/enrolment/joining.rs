@@ -36,11 +36,11 @@ pub(in crate::node) fn why_not_admitted() -> Option<String> {
 
 /// Asks for admission on a separate thread, until the node is a member.
 pub(in crate::node) fn ask_for_admission(config: &Config, log: &Logger) -> std::io::Result<()> {
-    let (Some(home), log) =
-        (EnrolmentDirectory::of_node(config).filter(|_| is_joining(config)), log.clone())
-    else {
+    let Some(home) = EnrolmentDirectory::of_node(config) else { return Ok(()) };
+    if !is_joining(config) {
         return Ok(());
-    };
+    }
+    let log = log.clone();
     let peer = config.me().peer.clone();
     let keep_asking = move || {
         let began = Instant::now();
@@ -96,20 +96,14 @@ impl JoinProgressBar {
 
     /// Updates the progress bar. Returns true when the node has its role.
     pub fn show(&self, status: &Status) -> bool {
-        let (Some(own), Some(master)) =
-            (status.own(), status.master.as_ref().and_then(|name| status.node(name)))
-        else {
-            return false;
-        };
+        let Some(own) = status.own() else { return false };
+        let master = status.master.as_ref().and_then(|name| status.node(name));
+        let Some(master) = master else { return false };
         if own.has_its_role() {
             self.0.finish_and_clear();
             let role = if own.is_data_voter() { "voter" } else { &own.role };
-            outln!(
-                "{} has joined {} as a {role}, and is in sync.\n{}",
-                own.name,
-                status.cluster,
-                status.summary
-            );
+            let Status { cluster, summary, .. } = status;
+            outln!("{} has joined {cluster} as a {role}, and is in sync.\n{summary}", own.name);
         } else if !own.is(NodeRole::Witness) {
             self.0.set_length(master.offset);
             self.0.set_position(own.rebases.now.as_ref().map_or(own.offset, |now| now.bytes));

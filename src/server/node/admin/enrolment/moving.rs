@@ -6,17 +6,17 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use packmaster_core::admin::model::{NodeStatus, Status};
+use packmaster_core::admin::model::Status;
 use packmaster_core::control::AUTOMATIC;
 use packmaster_core::types::NodeId;
 use packmaster_proto::admin::SetMember;
 use packmaster_proto::admin::admin_request::Verb;
-use packmaster_proto::control::{MemberChange, OddityKind};
+use packmaster_proto::control::MemberChange;
 use packmaster_proto::entry::node_request::Kind;
 use packmaster_proto::entry::{CallBack, Reply};
 use slog::warn;
 
-use super::{EnrolmentService, ask_core, others};
+use super::{EnrolmentService, ask_core, others, refusing_members};
 use crate::config::host_and_port;
 use crate::enrolment::call::{call_node, reach};
 use crate::enrolment::issuer::member_of;
@@ -35,17 +35,12 @@ pub(super) fn announce(this: &EnrolmentService, status: &Status) -> Result<()> {
         addresses.extend(others(status).map(|node| node.addresses.peer.clone()));
         // The others may have moved too.
         addresses.extend(lock(&this.announced).values().cloned());
-        addresses.extend(
-            this.home.read_node()?.join.into_iter().flatten().filter(|address| *address != peer),
-        );
+        let listed = this.home.read_node()?.join.into_iter().flatten();
+        addresses.extend(listed.filter(|address| *address != peer));
     } else if own.in_step {
         // A member that refuses this node may have been off while this node moved. A stale copy of this node is never
         // in sync, so it does not get here.
-        let refuses = |node: &&NodeStatus| {
-            !node.answering
-                && node.disbelieved.iter().any(|oddity| oddity.is(OddityKind::TurnsAway))
-        };
-        addresses.extend(others(status).filter(refuses).map(|node| node.addresses.peer.clone()));
+        addresses.extend(refusing_members(status).map(|node| node.addresses.peer.clone()));
     }
     let tls = entry::certified(&this.keys.get());
     for address in addresses {

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 
 /// Handshakes must keep failing for this long. One command with the wrong certificate is not reported.
 const REPORTED_AFTER: Duration = Duration::from_secs(5);
-/// The report ends this long after the last failure.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(15);
 
 /// The latest series of failed handshakes.
@@ -28,7 +27,6 @@ impl RefusedHandshakes {
         self.0 = Some(Series { last_caller: caller, first, last: now });
     }
 
-    /// The last caller, if handshakes keep failing.
     pub fn persistent_caller(&self, now: Instant) -> Option<IpAddr> {
         let series = self.current(now)?;
         (series.last - series.first >= REPORTED_AFTER).then_some(series.last_caller)

@@ -17,7 +17,6 @@ use super::{EnrolmentService, clocks, status};
 use crate::enrolment::call::CallResult;
 use crate::node::admin::admin_gateway::AdminGateway;
 
-/// How long a removal waits for the new holder to report the key.
 const REPORT_MAX: Duration = Duration::from_secs(3);
 
 /// Answers the removal of a member. None if the CA key is not at stake, so that the core answers alone.
@@ -48,11 +47,8 @@ pub(in crate::node) async fn remove_member(
             format!("{}. It would first pass the CA key on to {}", trial.message, to.name);
         return Some(AdminReply { message, ..trial });
     }
-    let order = Order {
-        asked_by: request.asked_by.clone(),
-        copy_key_to: to.name.clone(),
-        ..Order::default()
-    };
+    let asked_by = request.asked_by.clone();
+    let order = Order { asked_by, copy_key_to: to.name.clone(), ..Order::default() };
     if let Err(error) = copy_key(this, gateway, order, from, &status).await {
         let why = format!(
             "{} is not removed, because its CA key cannot be copied to {}: {error}",

@@ -75,14 +75,11 @@ async fn carry_out(
         become_reachable(this, gateway, &invite.advertise, &order.asked_by).await?;
     }
     let needs_key = matches!(order.kind, Some(Kind::Invite(_))) || !order.copy_key_to.is_empty();
-    let status = status_when(gateway, PAUSE_MAX, |status| {
-        !needs_key || !lacks_member(status, &order.copy_key_to)
-    })
-    .await?;
+    let is_ready = |status: &Status| !needs_key || !lacks_member(status, &order.copy_key_to);
+    let status = status_when(gateway, PAUSE_MAX, is_ready).await?;
     this.blocking(move |this| Ok(route(this, &order, needs_key, &status))).await?
 }
 
-/// Carries the order out on this node, or on one that has the CA key.
 fn route(
     this: &EnrolmentService,
     order: &Order,
@@ -152,10 +149,7 @@ pub(super) fn carry_out_here(
             sharing::share(this, status, true)?;
             let mut rows = lock(&this.issuer).list()?;
             for row in old_holders().flat_map(|node| sharing::list_of(this, node)).flatten() {
-                if !rows
-                    .iter()
-                    .any(|known| (&known.name, &known.expires) == (&row.name, &row.expires))
-                {
+                if !rows.iter().any(|own| own.name == row.name && own.expires == row.expires) {
                     rows.push(row);
                 }
             }
@@ -326,6 +320,23 @@ pub(super) async fn status_when(
     }
 }
 
+/// The value of `--advertise`; without one, the `present` host if others can reach it, or else an address of this host.
+fn host_to_advertise(advertise: &str, present: &str) -> Result<String> {
+    if !advertise.is_empty() {
+        return address::advertised_host(advertise);
+    }
+    if !present.parse().is_ok_and(|ip: IpAddr| ip.is_loopback() || ip.is_unspecified()) {
+        return Ok(present.to_owned());
+    }
+    match address::reachable() {
+        Some(ip) => Ok(ip.to_string()),
+        None => refuse(
+            "this host has only a loopback address. To try several nodes on this host: packmaster invite \
+             --advertise 127.0.0.1",
+        ),
+    }
+}
+
 /// Moves the peer port of a single node from loopback to `advertise`, or to an address that it finds.
 async fn become_reachable(
     this: &Arc<EnrolmentService>,
@@ -337,21 +348,13 @@ async fn become_reachable(
         return Ok(());
     }
     let status = status_when(gateway, START_MAX, |status| status.master.is_some()).await?;
-    let own = status.own().filter(|_| status.master.is_some());
+    let own = status.master.as_ref().and(status.own());
     let Some((name, (present, port))) =
         own.and_then(|own| Some((own.name.clone(), host_and_port(&own.addresses.peer)?)))
     else {
         return refuse("the cluster has no master yet: try again in a few seconds");
     };
-    let is_usable =
-        !present.parse().is_ok_and(|ip: IpAddr| ip.is_loopback() || ip.is_unspecified());
-    let host = match advertise {
-        "" if is_usable => present.to_owned(),
-        "" => address::reachable().map(|ip| ip.to_string()).map_or_else(
-            || refuse("this host has only a loopback address. To try several nodes on this host: packmaster invite \
-                --advertise 127.0.0.1"), Ok)?,
-        given => address::advertised_host(given)?,
-    };
+    let host = host_to_advertise(advertise, present)?;
     if status.nodes.len() > 1 {
         return if host == present {
             Ok(())
@@ -390,13 +393,8 @@ async fn become_reachable(
     .await?;
     if has_moved {
         let change = Some(MemberChange { peer: Some(peer), ..MemberChange::default() });
-        let set = SetMember {
-            node: name,
-            dry_run: false,
-            force: true,
-            reason: "it invites others".to_owned(),
-            change,
-        };
+        let reason = "it invites others".to_owned();
+        let set = SetMember { node: name, dry_run: false, force: true, reason, change };
         ask_core(gateway, asked_by, Verb::SetMember(set)).await?;
     }
     this.blocking(|this| this.home.change_note(|note| note.is_private = false)).await

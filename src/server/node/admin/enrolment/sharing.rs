@@ -72,7 +72,7 @@ fn learn_from_old_releases(this: &EnrolmentService, status: &Status) -> Result<V
     let mut reached = Vec::new();
     for node in other_holders(status).filter(|node| lacks_ledger(node)) {
         let Ok(listed) = list_of(this, node) else { continue };
-        let taken = listed.into_iter().filter(|row| matches!(&row.state[..], "open" | "used"));
+        let taken = listed.into_iter().filter(InvitationRow::reserves_name);
         EnrolmentLedger::change(&this.home, |ledger| {
             ledger.names.extend(taken.map(|row| row.name));
             Ok(())

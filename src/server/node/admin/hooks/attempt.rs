@@ -16,7 +16,6 @@ use tokio::process::{Child, Command};
 use crate::config::{Hook, HookAction};
 use crate::telemetry::retry_after::retry_after;
 
-/// Number of bytes at the end of a command's standard error that are kept for the log.
 const OUTPUT_BYTES_MAX: usize = 1024;
 
 /// Why an attempt failed. The texts go into the history, so they contain neither the URL nor the command.
@@ -59,9 +58,8 @@ pub(super) async fn run(
             HookAction::Post(url) => post(url, json.to_string()).await,
         }
     };
-    tokio::time::timeout(hook.timeout, attempt)
-        .await
-        .unwrap_or(Err(AttemptError::TimedOut(hook.timeout.into())))
+    let ended = tokio::time::timeout(hook.timeout, attempt).await;
+    ended.unwrap_or(Err(AttemptError::TimedOut(hook.timeout.into())))
 }
 
 /// Kills the command's whole process group when dropped, unless the command has exited.
@@ -82,10 +80,8 @@ async fn command(
     output: &mut Vec<u8>,
 ) -> Result<(), AttemptError> {
     for (field, value) in event.as_object().into_iter().flatten() {
-        let text = value
-            .as_str()
-            .map(printable)
-            .or_else(|| value.as_u64().map(|number| number.to_string()));
+        let number = value.as_u64().map(|number| number.to_string());
+        let text = value.as_str().map(printable).or(number);
         command.env(format!("PACKMASTER_HOOK_{}", field.to_uppercase()), text.unwrap_or_default());
     }
     // systemd would log each notification from a hook's `systemctl` as coming from an unknown process.

@@ -95,9 +95,9 @@ pub struct ListedCommit {
 
 pub(in crate::node::admin) fn make(
     state: Option<State>,
-    asker: &CoreClient,
+    core_client: &CoreClient,
 ) -> Result<RestorePreview> {
-    let files = CommittedDataFiles::list(asker, None)?;
+    let files = CommittedDataFiles::list(core_client, None)?;
     let mut plan = RestorePreview::default();
     let current = &files.all[0];
     let (mut earlier, is_current) = match state.context("the request names no state")? {
@@ -106,16 +106,14 @@ pub(in crate::node::admin) fn make(
             return Ok(RestorePreview { given_up, ..plan });
         }
         State::Upload(id) => {
-            let file = asker.disk.open(&upload_name(id))?;
+            let file = core_client.disk.open(&upload_name(id))?;
             (ObjectLocations::found_by(Scan::still(file)?, &mut |_, _| {})?, false)
         }
         State::AtSeq(seq) => find(&files, Moment::Seq(Seq(seq)), &mut plan)?,
         State::AtWallUs(time_us) => find(&files, Moment::Time(time_us), &mut plan)?,
     };
-    ensure!(
-        earlier.place(Oid::ROOT).is_some(),
-        "that state has no root object: the database was still empty"
-    );
+    let has_root = earlier.place(Oid::ROOT).is_some();
+    ensure!(has_root, "that state has no root object: the database was still empty");
     let last = LastTransaction::read(current.len, |offset, buf| current.file.read_at(offset, buf));
     plan.present_seq = last.ok().flatten().map_or(0, |last| last.seq.0);
     let mut missing = Vec::new();
@@ -281,8 +279,9 @@ fn commits(files: &CommittedDataFiles, after: Moment) -> Result<CommitRangeSumma
                 return;
             }
             let at = TransactionRef { seq: meta.seq.0, time_us: meta.time_us };
-            (commits.count, commits.first, commits.last) =
-                (commits.count + 1, commits.first.or(Some(at)), Some(at));
+            commits.count += 1;
+            commits.first.get_or_insert(at);
+            commits.last = Some(at);
             if state.is_none() {
                 let classes: BTreeSet<String> =
                     records.iter().map(|record| class(record.record(bytes))).collect();

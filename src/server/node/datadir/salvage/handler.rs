@@ -38,7 +38,8 @@ impl SalvageHandler {
         disk_uuid: [u8; 16],
         to_core: InputSender,
     ) -> Arc<SalvageHandler> {
-        let (examinations, is_decided) = Default::default();
+        let examinations = Mutex::default();
+        let is_decided = AtomicBool::new(false);
         Arc::new(SalvageHandler { disk, disk_uuid, to_core, examinations, is_decided })
     }
 
@@ -102,7 +103,8 @@ impl SalvageHandler {
             return refusal(0, "the decision has no id: use the ctl of the node's version");
         }
         if let Some(rescue) = &mut decision.rescue {
-            (rescue.asked_by, rescue.why) = (asked_by.to_owned(), printable(&rescue.why));
+            rescue.asked_by = asked_by.to_owned();
+            rescue.why = printable(&rescue.why);
         }
         let handler = self.clone();
         let store = move || {
@@ -123,10 +125,8 @@ impl SalvageHandler {
             });
             Ok(())
         };
-        match tokio::task::spawn_blocking(store)
-            .await
-            .unwrap_or_else(|error| Err(error.to_string()))
-        {
+        let stored = tokio::task::spawn_blocking(store).await;
+        match stored.unwrap_or_else(|error| Err(error.to_string())) {
             Ok(()) => done_reply(0, String::new(), Vec::new()),
             Err(why) => refusal(0, why),
         }

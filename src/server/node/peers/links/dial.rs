@@ -15,8 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{LinkEnd, OutboundLinkTask, overflow, refused, write_queued};
 use crate::net::connection::Connection;
-use crate::net::frame;
-use crate::net::frame::{FrameReader, HELLO_BYTES_MAX};
+use crate::net::frame::{self, FrameReader, HELLO_BYTES_MAX};
 use crate::net::route::{ConnectFailure, PeerConnector};
 use crate::node::peers::hello::HelloError;
 use crate::node::peers::{agreed, former_members};
@@ -29,7 +28,7 @@ const BACKOFF: Backoff = Backoff::from_millis(20, 250);
 // A member must reach a node with a new disk before that node forms another cluster.
 const _: () = assert!(BACKOFF.longest.as_millis() + 100 < FOUND_AFTER_MS as u128);
 /// Longest pause if the peer answers but refuses the connection. The listener reports when that may have changed
-/// (`InboundPeerNotifier::heard`).
+/// (`InboundPeerNotifier::on_new_token`).
 const TURNED_AWAY_BACKOFF_MAX: Duration = Duration::from_secs(2);
 // A member must also reach a `serve` that is about to create an empty database at the peer's address.
 const _: () =
@@ -108,9 +107,9 @@ impl OutboundLinkTask {
         self.gate.overflowed.store(false, Ordering::Release);
         self.gate.accepts.store(true, Ordering::Release);
         self.gate.connected.store(true, Ordering::Release);
+        let was_up = std::mem::replace(&mut self.up, true);
         if self.lane != Lane::Control {
-            let again = std::mem::replace(&mut self.up, true);
-            if again && self.control_is_open() {
+            if was_up && self.control_is_open() {
                 self.to_core.put(Input::PeerUp { peer: self.peer.id });
             }
             return;
@@ -120,7 +119,7 @@ impl OutboundLinkTask {
             gate.accepts.store(true, Ordering::Release);
             gate.dial_now.notify_one();
         }
-        if std::mem::replace(&mut self.up, true) {
+        if was_up {
             self.to_core.put(Input::PeerDown { peer: self.peer.id, refused: false });
         }
         self.to_core.put(Input::PeerUp { peer: self.peer.id });
@@ -146,8 +145,10 @@ impl OutboundLinkTask {
         self.report_other_authority(matches!(failure, ConnectFailure::OtherAuthority(..)));
         match failure {
             ConnectFailure::TurnedAway(cause, _) | ConnectFailure::OtherAuthority(cause, _) => {
-                let (since, told) = self.turned_away.get_or_insert_with(|| (Instant::now(), false));
-                if since.elapsed() >= TURNED_AWAY_LOG_AFTER && !std::mem::replace(told, true) {
+                let (since, is_logged) =
+                    self.turned_away.get_or_insert_with(|| (Instant::now(), false));
+                if since.elapsed() >= TURNED_AWAY_LOG_AFTER && !*is_logged {
+                    *is_logged = true;
                     self.tell("cannot connect", why);
                     self.report_turned_away(*cause, why);
                 }
@@ -158,10 +159,12 @@ impl OutboundLinkTask {
             }
             _ => {
                 // A refusal by the previous process says nothing about the next process.
-                if refused && self.turned_away.take().is_some() {
+                if refused && self.turned_away.is_some() {
+                    self.turned_away = None;
                     self.report_turned_away(OddityKind::TurnsAway, "");
                 }
-                if !std::mem::replace(&mut self.failing, true) {
+                if !self.failing {
+                    self.failing = true;
                     self.tell("cannot connect", why);
                 }
             }
@@ -169,14 +172,11 @@ impl OutboundLinkTask {
         if self.lane == Lane::Control {
             self.up = false;
             let peer = self.peer.id;
-            self.to_core.put(match failure {
-                ConnectFailure::Refused | ConnectFailure::Starting | ConnectFailure::Other(_) => {
-                    Input::PeerDown { peer, refused }
-                }
-                ConnectFailure::Reset(_)
-                | ConnectFailure::TurnedAway(..)
-                | ConnectFailure::OtherAuthority(..)
-                | ConnectFailure::Unusable(_) => Input::PeerUnusable { peer },
+            let is_down = refused || matches!(failure, ConnectFailure::Other(_));
+            self.to_core.put(if is_down {
+                Input::PeerDown { peer, refused }
+            } else {
+                Input::PeerUnusable { peer }
             });
         }
     }
@@ -213,7 +213,7 @@ impl OutboundLinkTask {
         }
     }
 
-    /// Empties the queue to free its memory. The messages belong to an older era and would not be sent anyway.
+    /// Empties the queue to free its memory. The messages are obsolete and would not be sent anyway.
     fn drop_queued(&mut self) {
         while self.queued.try_recv().is_ok() {}
     }
@@ -300,12 +300,12 @@ impl OutboundLinkTask {
             }
             _ => ConnectFailure::Other(error.to_string()),
         })?;
-        if let Some(shown) =
+        if let Some(identity) =
             socket.identity().map_err(|why| ConnectFailure::Unusable(why.to_string()))?
         {
-            self.me
-                .check_certificate(&shown, &self.book.certified_name(self.peer.id, &shown.name))
-                .map_err(|why| ConnectFailure::Unusable(why.to_string()))?;
+            let name = self.book.certified_name(self.peer.id, &identity.name);
+            let checked = self.me.check_certificate(&identity, &name);
+            checked.map_err(|why| ConnectFailure::Unusable(why.to_string()))?;
         } else if hello.needs_tls && self.guard.uses_tls() {
             self.is_plain.store(false, Ordering::Relaxed);
             return Err(ConnectFailure::Reset(hello.refused));
@@ -314,7 +314,6 @@ impl OutboundLinkTask {
         Ok((socket, hello))
     }
 
-    /// Performs the TLS handshake, if this connection uses TLS.
     async fn protect(&self, stream: TcpStream) -> Result<MaybeTlsStream, ConnectFailure> {
         if self.is_plain.load(Ordering::Relaxed) {
             return Ok(MaybeTlsStream::Plain(stream));
@@ -341,7 +340,6 @@ impl OutboundLinkTask {
         }
     }
 
-    /// Sends queued messages until the connection or the queue ends.
     async fn carry(&mut self, socket: MaybeTlsStream) -> LinkEnd {
         let certificate = socket.peer_certificate();
         let gate = self.gate.clone();

@@ -24,11 +24,10 @@ pub(super) struct MemberConnectors {
     agreed: PeerConnector,
     /// For a member that has moved: its address in this node's configuration, if that differs from the agreed one.
     configured: Option<PeerConnector>,
-    /// The address that the member has announced, which has replaced the one in `configured`.
+    /// The address that the member has announced, which has replaced the one in `alternative_connector`.
     announced: Option<String>,
-    /// Whether the member was found at the `configured` address. All lanes follow the control lane.
+    /// Whether the member was found at the `alternative_connector` address. All lanes follow the control lane.
     uses_configured_address: Arc<AtomicBool>,
-    /// Since when the member does not answer at the agreed address.
     silent: Option<Instant>,
 }
 
@@ -38,10 +37,9 @@ impl MemberConnectors {
         configured: Option<&str>,
         uses_configured_address: Arc<AtomicBool>,
     ) -> MemberConnectors {
-        let configured = configured.map(PeerConnector::new);
         MemberConnectors {
             agreed: PeerConnector::new(agreed),
-            configured,
+            configured: configured.map(PeerConnector::new),
             announced: None,
             uses_configured_address,
             silent: None,
@@ -69,9 +67,11 @@ impl OutboundLinkTask {
             self.routes.announced = announced;
         }
         let Some(configured) = &self.routes.configured else { return };
-        if self.lane != Lane::Control
-            || self.routes.uses_configured_address.swap(false, Ordering::AcqRel)
-        {
+        if self.lane != Lane::Control {
+            return;
+        }
+        let was_configured = self.routes.uses_configured_address.swap(false, Ordering::AcqRel);
+        if was_configured {
             return;
         }
         if self.routes.silent.get_or_insert_with(Instant::now).elapsed() < ELSEWHERE_AFTER {

@@ -20,29 +20,24 @@ const TOOL_IDLE: Duration = Duration::from_secs(120);
 pub(in crate::node) async fn answer_admin(
     port: &PeerPortContext,
     mut frames: FrameReader<impl AsyncRead + AsyncWrite + Unpin>,
-    shown: Principal,
+    principal: Principal,
 ) -> Result<(), ProtocolError> {
     // A tool that sends no request for this long is gone, or will connect again.
     while let Ok(frame) = timeout(TOOL_IDLE, frames.next(ADMIN_BYTES_MAX)).await
         && let Some(frame) = frame?
     {
         let mut request: AdminRequest = frame::decode("admin request", frame)?;
-        request.asked_by = shown.asked_by(&request.asked_by);
+        request.asked_by = principal.asked_by(&request.asked_by);
         make_printable(&mut request);
-        let reply = match shown.refuse_in(&request, port.gateway.enrolment().is_some()) {
+        let reply = match principal.refuse_in(&request, port.gateway.enrolment().is_some()) {
             None if let (AdminHandlerKind::Session, Some(durus)) =
                 (handler_of(&request), port.gateway.durus()) =>
             {
                 info!(port.log, "an administrator opens a session"; "asked_by" => &request.asked_by);
-                frame::send(
-                    frames.stream(),
-                    &AdminReply { id: request.id, ..AdminReply::default() },
-                )
-                .await
-                .map_err(FrameError::Io)?;
-                return Ok(serve_administrator(durus, frames.into_parts().0, request.asked_by)
-                    .await
-                    .map_err(FrameError::Io)?);
+                let reply = AdminReply { id: request.id, ..AdminReply::default() };
+                frame::send(frames.stream(), &reply).await.map_err(FrameError::Io)?;
+                let session = serve_administrator(durus, frames.into_parts().0, request.asked_by);
+                return Ok(session.await.map_err(FrameError::Io)?);
             }
             None => port.gateway.ask(request).await,
             Some(message) => {

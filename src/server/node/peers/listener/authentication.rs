@@ -29,25 +29,25 @@ pub(in crate::node) fn identify(
                 .to_owned(),
             true,
         )),
-        Ok(Some(shown)) if shown.role == Role::Client || shown.cluster != cluster => {
-            Err((format!("this certificate is that of {shown}, not of a node or an administrator of cluster \
+        Ok(Some(identity)) if identity.role == Role::Client || identity.cluster != cluster => {
+            Err((format!("this certificate is that of {identity}, not of a node or an administrator of cluster \
                 {cluster}"), false))
         }
-        Ok(shown) => Ok(shown),
+        Ok(identity) => Ok(identity),
         Err(why) => Err((why.to_string(), false)),
     }
 }
 
 /// The user of a member's host who is behind a connection, on a node created by `serve` or `join`. The error has the
-/// same form as that of `identify`.
+/// same form as that of `identity_from_certificate`.
 pub(super) async fn host_user(
     port: &PeerPortContext,
     hello: &Hello,
-    shown: Option<&Identity>,
+    identity: Option<&Identity>,
     ends: (SocketAddr, SocketAddr),
 ) -> Result<Option<Principal>, (String, bool)> {
-    match (shown, port.gateway.enrolment()) {
-        (Some(shown), _) => Ok(relay::relayed_user(port, hello, shown)),
+    match (identity, port.gateway.enrolment()) {
+        (Some(identity), _) => Ok(relay::relayed_user(port, hello, identity)),
         (None, Some(enrolment)) => {
             let user = identify_on_loopback(hello, ends, &enrolment.host_users, &port.me.cluster);
             user.await.map(Some).map_err(|why| (why, false))
@@ -65,11 +65,11 @@ pub(super) fn turned_away(
     from: SocketAddr,
     certified: bool,
 ) -> Option<String> {
-    let judged = port.me.tokens.check_hello(node, hello, Instant::now());
-    if judged.news {
+    let check = port.me.tokens.check_hello(node, hello, Instant::now());
+    if check.news {
         port.bells.heard(node);
     }
-    if judged.proved {
+    if check.proved {
         return None;
     }
     let member = port.book.find(node)?;
@@ -78,15 +78,16 @@ pub(super) fn turned_away(
     let moved = hello.member.as_ref().filter(|claimed| {
         hello.moved && claimed.id == node.0 && host_and_port(&claimed.peer).is_some()
     });
-    if judged.stranger
-        && let Some(said) = moved
+    if check.stranger
+        && let Some(claimed) = moved
     {
         // A copy of the member's directory has its certificate too, and its first hello may come after the member
         // stops.
-        let is_copy = port.gateway.enrolment().is_some_and(|own| own.is_copy(node.0, &said.peer));
+        let is_copy =
+            port.gateway.enrolment().is_some_and(|own| own.is_copy(node.0, &claimed.peer));
         let certified = certified && !is_copy;
-        port.to_core.put(Input::Moved { node, disk, peer: said.peer.clone(), certified });
-    } else if judged.stranger && !hello.moved && !port.me.tokens.may_wait_for_dns(node, address) {
+        port.to_core.put(Input::Moved { node, disk, peer: claimed.peer.clone(), certified });
+    } else if check.stranger && !hello.moved && !port.me.tokens.may_wait_for_dns(node, address) {
         let what = format!(
             "from {}, which does not answer at {name}'s address {address}: it may be a copy of the node's directory, a \
              node of another cluster with the same name, or a node configured with another address",
@@ -95,11 +96,11 @@ pub(super) fn turned_away(
         port.to_core.put(Input::PeerOdd { peer: node, kind: OddityKind::Stranger, what });
     }
     let me = &port.me.name;
-    if let Some(said) = moved {
+    if let Some(claimed) = moved {
         return Some(format!(
             "{me} knows {name} at {address}. If it has moved: packmaster ctl member set {} --peer {}",
             quoted(name),
-            quoted(&said.peer)
+            quoted(&claimed.peer)
         ));
     }
     Some(format!(

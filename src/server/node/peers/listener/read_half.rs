@@ -12,10 +12,8 @@ use packmaster_proto::control::{Keepalive, Lane, PeerMessage};
 use tokio::sync::oneshot;
 
 use super::{PeerPortContext, ProtocolError};
-use crate::net::frame;
-use crate::net::frame::{FrameError, FrameParseOutcome, FrameReader};
-use crate::runtime::reactor;
-use crate::runtime::reactor::{ReadStatus, SocketInputSource};
+use crate::net::frame::{self, FrameError, FrameParseOutcome, FrameReader};
+use crate::runtime::reactor::{self, ReadStatus, SocketInputSource};
 use crate::security::{MaybeTlsStream, TlsRecordCodec};
 
 /// How often a partial message is reported. Well below the time after which the core suspects a link.
@@ -26,11 +24,11 @@ pub(super) async fn take_messages(
     frames: FrameReader<MaybeTlsStream>,
     from: MessageSource,
 ) -> Result<(), ProtocolError> {
-    let (says_end, end_said) = oneshot::channel();
-    let hearing = ReadHalf::new(frames, from, says_end).map_err(FrameError::Io)?;
-    let _attached = port.to_core.attach(Box::new(hearing));
+    let (says_end, end_receiver) = oneshot::channel();
+    let read_half = ReadHalf::new(frames, from, says_end).map_err(FrameError::Io)?;
+    let _attached = port.to_core.attach(Box::new(read_half));
     // An error means that the core has ended.
-    end_said.await.unwrap_or(Ok(()))
+    end_receiver.await.unwrap_or(Ok(()))
 }
 
 /// The origin of a connection's messages.
@@ -47,7 +45,6 @@ struct ReadHalf {
     /// The TLS state for decrypting; None without TLS.
     opener: Option<TlsRecordCodec>,
     from: MessageSource,
-    /// The beginning of an incomplete message.
     begun: BytesMut,
     /// When that message began to arrive, or when it was last reported to the core.
     partial_since: Option<Instant>,
@@ -137,7 +134,7 @@ impl SocketInputSource for ReadHalf {
             Ok(Some(0)) => Ok(()),
             Ok(Some(len)) if ending || len == buf.len() => return ReadStatus::More,
             Ok(Some(_)) => return ReadStatus::Enough,
-            Err(wrong) => Err(wrong),
+            Err(error) => Err(error),
         };
         if let Some(says_end) = self.says_end.take() {
             // Fails if the connection was replaced.
