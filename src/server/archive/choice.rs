@@ -23,16 +23,11 @@ impl std::str::FromStr for FolderUpToPiece {
 
     fn from_str(text: &str) -> Result<FolderUpToPiece, String> {
         let (folder, piece) = text.split_once('/').unwrap_or((text, ""));
-        let piece = (!piece.is_empty()).then(|| Piece::parse(piece));
-        match FolderName::parse(folder) {
-            Some(folder) if piece != Some(None) => {
-                Ok(FolderUpToPiece { folder, piece: piece.flatten() })
-            }
-            _ => {
-                Err("expected FOLDER or FOLDER/OBJECT, as `packmaster archive list` names them"
-                    .into())
-            }
-        }
+        let malformed = "expected FOLDER or FOLDER/OBJECT, as `packmaster archive list` names them";
+        let folder = FolderName::parse(folder).ok_or(malformed)?;
+        let piece =
+            if piece.is_empty() { None } else { Some(Piece::parse(piece).ok_or(malformed)?) };
+        Ok(FolderUpToPiece { folder, piece })
     }
 }
 
@@ -43,7 +38,6 @@ impl std::fmt::Display for FolderUpToPiece {
     }
 }
 
-/// Why a state cannot be restored.
 #[derive(Debug)]
 pub struct RestoreObstacle {
     pub why: String,
@@ -61,7 +55,6 @@ pub struct VerifiedState {
 }
 
 impl VerifiedState {
-    /// The command-line options that restore this state.
     pub fn options(&self) -> String {
         let seq = self.last.map(|last| format!(" --at-seq {}", last.seq));
         format!("--up-to {}{}", self.up_to, seq.unwrap_or_default())
@@ -72,28 +65,28 @@ impl VerifiedState {
 pub type Choice = Result<usize, RestoreObstacle>;
 
 /// Chooses the folder that has the state at `moment`, or the newest state if `moment` is None.
-pub fn choose(survey: &mut ArchiveListing, moment: Option<Moment>) -> Result<Choice, SourceError> {
-    let folders = survey.folders.len();
-    if let Some(why) = survey.tie() {
+pub fn choose(listing: &mut ArchiveListing, moment: Option<Moment>) -> Result<Choice, SourceError> {
+    let folders = listing.folders.len();
+    if let Some(why) = listing.tie() {
         let why = format!("{why}: choose one with --up-to FOLDER");
         return Ok(Err(RestoreObstacle { why, folders: 0 }));
     }
     let Some(moment) = moment else {
-        let newest = survey.folders.last_mut().expect("an archive has a folder");
+        let newest = listing.folders.last_mut().expect("an archive has a folder");
         newest.examine()?;
-        let fault = newest.fault().or(survey.doubt.clone());
+        let fault = newest.fault().or(listing.doubt.clone());
         return Ok(fault.map_or(Ok(folders - 1), |why| Err(RestoreObstacle { why, folders })));
     };
-    let folders = in_effect(survey, moment)?;
-    let mut lack: Option<(u32, RestoreObstacle)> = None;
+    let folders = in_effect(listing, moment)?;
+    let mut obstacle: Option<(u32, RestoreObstacle)> = None;
     // Where the folder after the present one begins, and its timeline.
     let mut first = None::<TransactionRef>;
     let mut first_timeline = 0;
     for nth in (0..folders).rev() {
-        let is_last = nth + 1 == survey.folders.len();
-        let folder = &mut survey.folders[nth];
+        let is_last = nth + 1 == listing.folders.len();
+        let folder = &mut listing.folders[nth];
         // Within a timeline, files overlap. An earlier timeline has other transactions with the same numbers.
-        if lack.as_ref().is_some_and(|(timeline, _)| *timeline != folder.name.timeline) {
+        if obstacle.as_ref().is_some_and(|(timeline, _)| *timeline != folder.name.timeline) {
             break;
         }
         folder.examine()?;
@@ -111,15 +104,15 @@ pub fn choose(survey: &mut ArchiveListing, moment: Option<Moment>) -> Result<Cho
         if !folder.is_forked() && (adjoins || has(folder, moment)) {
             return Ok(Ok(nth));
         }
-        let why = fault.or(survey.doubt.clone().filter(|_| is_last));
-        let why = why.unwrap_or_else(|| beyond(&survey.folders[nth], moment, first));
-        let timeline = survey.folders[nth].name.timeline;
-        lack.get_or_insert((timeline, RestoreObstacle { why, folders: nth + 1 }));
-        if begins.is_some() && survey.folders[nth].fault().is_none() {
+        let is_intact = fault.is_none();
+        let why = if is_last { fault.or(listing.doubt.clone()) } else { fault };
+        let why = why.unwrap_or_else(|| beyond(folder, moment, first));
+        obstacle.get_or_insert((folder.name.timeline, RestoreObstacle { why, folders: nth + 1 }));
+        if begins.is_some() && is_intact {
             break;
         }
     }
-    Ok(Err(lack.map(|(_, lack)| lack).unwrap_or_else(|| {
+    Ok(Err(obstacle.map(|(_, obstacle)| obstacle).unwrap_or_else(|| {
         let first = words::point(first.unwrap_or_default());
         RestoreObstacle { why: format!("the oldest available state is {first}"), folders: 0 }
     })))
@@ -127,11 +120,11 @@ pub fn choose(survey: &mut ArchiveListing, moment: Option<Moment>) -> Result<Cho
 
 /// The number of folders, from the oldest on, whose timelines had begun at `moment`. Until a rollback, the database
 /// still had the commits that the rollback discarded.
-fn in_effect(survey: &mut ArchiveListing, moment: Moment) -> Result<usize, SourceError> {
-    let Moment::Time(time_us) = moment else { return Ok(survey.folders.len()) };
-    let mut folders = survey.folders.len();
+fn in_effect(listing: &mut ArchiveListing, moment: Moment) -> Result<usize, SourceError> {
+    let Moment::Time(time_us) = moment else { return Ok(listing.folders.len()) };
+    let mut folders = listing.folders.len();
     for nth in (1..folders).rev() {
-        let (earlier, later) = survey.folders.split_at_mut(nth);
+        let (earlier, later) = listing.folders.split_at_mut(nth);
         let timeline = earlier[nth - 1].name.timeline;
         if timeline == later[0].name.timeline {
             continue;
@@ -188,18 +181,11 @@ fn beyond(folder: &Folder, moment: Moment, next: Option<TransactionRef>) -> Stri
         }
     };
     let last = words::point(last);
-    match next {
-        Some(next) => format!(
-            "the archive lacks {moment}: it has nothing between {last}{until} and {}",
-            words::point(next)
-        ),
-        None => {
-            format!(
-                "the archive lacks {moment}: timeline {} ends with {last}{until}",
-                folder.name.timeline
-            )
-        }
-    }
+    let reason = match next.map(words::point) {
+        Some(next) => format!("it has nothing between {last}{until} and {next}"),
+        None => format!("timeline {} ends with {last}{until}", folder.name.timeline),
+    };
+    format!("the archive lacks {moment}: {reason}")
 }
 
 /// The newest complete and intact state in these folders. Reads all of its objects.
@@ -240,9 +226,6 @@ pub fn whole_part(folder: &Folder) -> Option<VerifiedState> {
     }
     let up_to =
         FolderUpToPiece { folder: folder.name.clone(), piece: folder.row().last().copied() };
-    Some(VerifiedState {
-        up_to,
-        last: summary.last().filter(|_| state.foreign.is_none()),
-        bytes: state.end,
-    })
+    let last = if state.foreign.is_none() { summary.last() } else { None };
+    Some(VerifiedState { up_to, last, bytes: state.end })
 }

@@ -16,7 +16,9 @@ fn parse(text: &str, profile: &str) -> Result<BTreeMap<String, String>, String> 
     for line in text.trim_start_matches('\u{feff}').lines().map(str::trim) {
         if let Some((name, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
             section = name.trim();
-        } else if let Some((name, value)) = line.split_once('=').filter(|_| section == profile) {
+        } else if section == profile
+            && let Some((name, value)) = line.split_once('=')
+        {
             let value =
                 value.split_whitespace().next().unwrap_or_default().trim_matches(['"', '\'']);
             keys.insert(name.trim().to_ascii_uppercase(), value.to_owned());

@@ -13,12 +13,10 @@ use super::encoding::ArchiveEncryptionKeys;
 use super::names::FolderName;
 use super::store::Store;
 
-/// The name suffix of an object that is being written.
 const UNFINISHED: &str = ".part";
 /// An unfinished object that has not grown for this long was left by a writer that has died.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 
-/// A `Store` in a directory of the file system.
 pub struct DirectoryStore {
     root: PathBuf,
     tidies: bool,

@@ -87,11 +87,9 @@ impl SecretKeyFileArg {
             !file.to_string_lossy().contains(IDENTITY_BEGINS),
             "--identity takes the name of a file, not the key itself"
         );
-        Ok(ArchiveEncryptionKeys {
-            identities: identities(file)
-                .with_context(|| format!("cannot use {}", file.display()))?,
-            ..ArchiveEncryptionKeys::default()
-        })
+        let identities =
+            identities(file).with_context(|| format!("cannot use {}", file.display()))?;
+        Ok(ArchiveEncryptionKeys { identities, ..ArchiveEncryptionKeys::default() })
     }
 }
 
@@ -158,14 +156,8 @@ impl ArchiveEncryptionKeys {
             ENCRYPTED => self.decrypt(name, &payload)?.into(),
             _ => return Err(unknown(name, encoding)),
         };
-        let bytes = zstd::bulk::decompress(&compressed, len);
-        Ok(Some(
-            bytes
-                .map_err(|error| {
-                    ObjectError::Damaged(format!("it cannot be decompressed ({error})"))
-                })?
-                .into(),
-        ))
+        let damaged = |error| ObjectError::Damaged(format!("it cannot be decompressed ({error})"));
+        Ok(Some(zstd::bulk::decompress(&compressed, len).map_err(damaged)?.into()))
     }
 
     fn decrypt(&self, name: &str, payload: &[u8]) -> Result<Vec<u8>, ObjectError> {
@@ -189,9 +181,8 @@ pub(super) fn is_known(encoding: &str) -> bool {
 }
 
 pub(super) fn unknown(name: &str, encoding: &str) -> ObjectError {
-    SourceError::Refused(format!(
-        "{name} has the encoding {}, which needs a later version of packmaster",
-        printable(encoding)
-    ))
-    .into()
+    let encoding = printable(encoding);
+    let why =
+        format!("{name} has the encoding {encoding}, which needs a later version of packmaster");
+    SourceError::Refused(why).into()
 }

@@ -36,18 +36,15 @@ struct PieceFileView {
     state: Mutex<ReadAheadState>,
 }
 
-/// The pieces that were read recently or are being fetched ahead, and the faults that were found.
 #[derive(Default)]
 struct ReadAheadState {
     /// Consecutive pieces that were read, and the index of the one after them.
     kept: VecDeque<Option<Bytes>>,
     kept_bytes: u64,
     next: usize,
-    /// The running fetches of the pieces from `next` on.
+    /// The running fetches of the pieces from `next_piece_index` on.
     ahead: VecDeque<JoinHandle<Result<Option<Bytes>, ObjectError>>>,
-    /// Number of pieces that were read sequentially.
     run: usize,
-    /// Number of pieces from the first on that were found sound.
     sound: usize,
     bad: Option<(Piece, ObjectError)>,
     has_failed: bool,
@@ -83,7 +80,6 @@ impl Fetcher {
         lock(&self.0.state).has_failed
     }
 
-    /// The pieces from the first on that were found sound.
     pub fn sound(&self) -> &[Piece] {
         &self.0.row[..lock(&self.0.state).sound]
     }
@@ -128,11 +124,8 @@ impl Fetcher {
         let bytes = match fetched {
             Ok(bytes) => bytes,
             Err(error) => {
-                *state = ReadAheadState {
-                    sound: state.sound,
-                    has_failed: true,
-                    ..ReadAheadState::default()
-                };
+                *state =
+                    ReadAheadState { sound: state.sound, has_failed: true, ..Default::default() };
                 if let ObjectError::Store(error) = error {
                     return Err(error);
                 }
@@ -150,7 +143,8 @@ impl Fetcher {
         state.kept_bytes += self.0.row[nth].len();
         state.kept.push_back(bytes.clone());
         state.sound += usize::from(nth == state.sound);
-        (state.next, state.run) = (nth + 1, state.run + 1);
+        state.next = nth + 1;
+        state.run += 1;
         Ok(bytes)
     }
 

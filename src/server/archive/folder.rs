@@ -36,17 +36,14 @@ pub struct Folder {
     pub is_named: bool,
     /// The pieces that form the file from its first byte on, as far as that goes.
     row: Arc<[Piece]>,
-    /// The result of reading the head; None before `examine`.
+    /// The result of reading the head; None before `load_head_and_pieces`.
     head: Option<Result<FolderHead, ObjectError>>,
-    /// The pieces that were removed from `pieces`, each with the reason, worded to follow the piece's name.
+    /// The pieces that were removed from `listed_pieces`, each with the reason, worded to follow the piece's name.
     bad: BTreeMap<Piece, String>,
-    /// The row is known to have reached this offset.
     known_end: u64,
     /// A piece outside the row whose bytes contradict the row.
     rival: Option<Piece>,
-    /// The summary of the last piece of the row.
     summary: PieceSummary,
-    /// Pieces that have been read and found sound.
     sound: BTreeSet<Piece>,
 }
 
@@ -84,6 +81,10 @@ impl Folder {
         let was_finished =
             self.lists_head || self.lists_next || self.is_named || self.head.is_some();
         !has_first && !was_finished && !self.name.is_version_1()
+    }
+
+    pub fn why_unfinished(&self) -> String {
+        format!("the first object of {} is missing, or its upload has not finished", self.name)
     }
 
     /// Reads the head, and finds the row. Does nothing the second time.
@@ -127,12 +128,10 @@ impl Folder {
         &self.row
     }
 
-    /// The length of the available part of the file.
     pub fn end(&self) -> u64 {
         self.row.last().map_or(0, |piece| piece.to)
     }
 
-    /// The summary of the available part of the file.
     pub fn summary(&self) -> &PieceSummary {
         &self.summary
     }
@@ -196,7 +195,6 @@ impl Folder {
         }
     }
 
-    /// Names what is missing after the row.
     fn gap(&self) -> String {
         let name = &self.name;
         let from = self.end();
@@ -303,11 +301,8 @@ impl Folder {
         }
         self.pieces.retain(|other| other == piece || other.to < piece.to);
         let summary = get_piece(&*self.store, &self.name, piece).map(|(summary, _)| summary);
-        let head = FolderHead {
-            piece: piece.to_string(),
-            summary: of_object(summary)?.unwrap_or_default(),
-        };
-        self.head = Some(Ok(head));
+        let summary = of_object(summary)?.unwrap_or_default();
+        self.head = Some(Ok(FolderHead { piece: piece.to_string(), summary }));
         self.known_end = 0;
         self.find_row()?;
         self.rival = None;
@@ -319,7 +314,8 @@ impl Folder {
         self.pieces.extend(pieces);
         self.bad.clear();
         self.row = self.row.iter().chain(pieces).copied().collect();
-        (self.summary, self.known_end) = (summary, self.end());
+        self.summary = summary;
+        self.known_end = self.end();
         self.head = Some(head.ok_or(ObjectError::Missing));
     }
 
@@ -338,13 +334,17 @@ impl Folder {
             let fetcher = self.open();
             let read = self.read_summary(&fetcher).and_then(|summary| {
                 // Comparing the piece with the row needs the key, which a restore has.
-                let beside = beside.filter(|_| self.can_read(&summary));
-                Ok((summary, beside.map(|piece| is_in(&fetcher, &piece)).transpose()?))
+                match beside {
+                    Some(piece) if self.can_read(&summary) && !is_in(&fetcher, &piece)? => {
+                        Ok((summary, beside))
+                    }
+                    _ => Ok((summary, None)),
+                }
             });
             match (read, fetcher.take_bad()) {
-                (Ok((summary, agrees)), _) => {
+                (Ok((summary, rival)), _) => {
                     self.summary = summary;
-                    self.rival = beside.filter(|_| agrees == Some(false));
+                    self.rival = rival;
                     return Ok(());
                 }
                 (Err(_), Some((piece, why))) => self.take_out(piece, why.to_string()),
@@ -379,7 +379,6 @@ impl Folder {
     }
 }
 
-/// Separates the errors of the store from those of one object.
 fn of_object<T>(read: Result<T, ObjectError>) -> Result<Result<T, ObjectError>, SourceError> {
     match read {
         Err(ObjectError::Store(error)) => Err(error),

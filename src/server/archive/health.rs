@@ -28,7 +28,6 @@ pub struct ArchiveHealthTracker {
     report: Mutex<ArchiveReport>,
 }
 
-/// One listing of the archive, with its findings.
 pub struct InspectedListing {
     pub(super) survey: ArchiveListing,
     pub(super) findings: RestorableInventory,
@@ -38,25 +37,25 @@ impl InspectedListing {
     /// Reviews the archive, and also returns whether all folders were covered. If the store refuses to read an older
     /// folder, as after a move to cold storage, that is a fault, and only the newer folders are reviewed.
     fn of(store: &Arc<dyn Store>) -> Result<(InspectedListing, bool), ReplicaError> {
-        let mut survey = ArchiveListing::of(store)?;
-        let refusal = match inspect_survey(store, &mut survey, false, &mut |_, _| {}) {
-            Ok(findings) => return Ok((InspectedListing { survey, findings }, true)),
+        let mut listing = ArchiveListing::of(store)?;
+        let refusal = match inspect_survey(store, &mut listing, false, &mut |_, _| {}) {
+            Ok(findings) => return Ok((InspectedListing { survey: listing, findings }, true)),
             Err(refusal @ ReplicaError::Source(SourceError::Refused(_))) => refusal,
             Err(error) => return Err(error),
         };
         // List again, because a folder is examined only once, even if that has failed.
-        let mut survey = ArchiveListing::of(store)?;
+        let mut listing = ArchiveListing::of(store)?;
         let is_refused =
             |folder: &mut Folder| folder.examine().and_then(|()| folder.encryption()).is_err();
-        let refused = survey.folders.iter_mut().rposition(is_refused);
-        let Some(last) = refused.filter(|at| at + 1 < survey.folders.len()) else {
+        let refused = listing.folders.iter_mut().rposition(is_refused);
+        let Some(last) = refused.filter(|at| at + 1 < listing.folders.len()) else {
             return Err(refusal);
         };
-        let fault = format!("{} cannot be read: {refusal}", survey.folders[last].name);
-        survey.folders.drain(..=last);
-        let mut findings = inspect_survey(store, &mut survey, false, &mut |_, _| {})?;
+        let fault = format!("{} cannot be read: {refusal}", listing.folders[last].name);
+        listing.folders.drain(..=last);
+        let mut findings = inspect_survey(store, &mut listing, false, &mut |_, _| {})?;
         findings.faults.push(fault);
-        Ok((InspectedListing { survey, findings }, false))
+        Ok((InspectedListing { survey: listing, findings }, false))
     }
 
     /// The time that the start of the retention period must pass before a folder can be removed. None if there is only
@@ -175,10 +174,8 @@ impl ArchiveHealthTracker {
     }
 
     fn lost_text(&self, why: &str) -> String {
-        shortened(&format!(
-            "{why}. Earlier states may be lost. To accept that: {}",
-            self.set_again()
-        ))
+        let command = self.set_again();
+        shortened(&format!("{why}. Earlier states may be lost. To accept that: {command}"))
     }
 
     pub fn note_read_error(&self, why: Option<String>) {
@@ -209,8 +206,8 @@ impl ArchiveHealthTracker {
         let mut report = self.lock();
         report.incomplete = fault.map(|fault| shortened(fault)).unwrap_or_default();
         report.gap = gap.unwrap_or_default();
-        if let Some((oldest, range)) =
-            review.survey.folders.first().zip(ranges.first()).filter(|_| is_of_all)
+        if is_of_all
+            && let Some((oldest, range)) = review.survey.folders.first().zip(ranges.first())
         {
             let was_pruned = range.first.is_some_and(|first| first.time_us <= kept_since_us);
             let gone = FolderName::parse(&report.oldest_folder)

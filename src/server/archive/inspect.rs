@@ -12,7 +12,7 @@ use super::folder::{Folder, FolderRecipients};
 use super::names::NEXT;
 use super::object::{ObjectError, TransactionRef, get_piece};
 use super::store::Store;
-use super::survey::ArchiveListing;
+use super::survey::{ArchiveListing, NOT_AN_ARCHIVE};
 use crate::disk::HashBehind;
 
 /// Bytes that are verified between two steps of the progress bar.
@@ -34,7 +34,6 @@ pub struct RestorableRange {
     pub encryption: FolderRecipients,
 }
 
-/// What can be restored from an archive.
 pub struct RestorableInventory {
     pub ranges: Vec<RestorableRange>,
     /// Faults of the archive as a whole.
@@ -66,29 +65,24 @@ pub fn inspect_with(
     inspect_survey(store, &mut ArchiveListing::of(store)?, reads_all, progress)
 }
 
-/// Inspects the folders of `survey`. The result has one range for each folder.
+/// Inspects the folders of `listing`. The result has one range for each folder.
 pub(super) fn inspect_survey(
     store: &Arc<dyn Store>,
-    survey: &mut ArchiveListing,
+    listing: &mut ArchiveListing,
     reads_all: bool,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<RestorableInventory, ReplicaError> {
-    if survey.folders.is_empty() && survey.unfinished.is_empty() {
-        let why =
-            "this is not an archive: the setting archive.url or replicate --archive creates one";
-        return Err(SourceError::Refused(why.to_owned()).into());
+    if listing.folders.is_empty() && listing.unfinished.is_empty() {
+        return Err(SourceError::Refused(NOT_AN_ARCHIVE.to_owned()).into());
     }
-    let mut faults: Vec<_> = survey.tie().into_iter().chain(survey.doubt.clone()).collect();
-    let unfinished = survey.unfinished.iter().map(|folder| {
-        format!("the first object of {} is missing, or its upload has not finished", folder.name)
-    });
-    let mut remarks: Vec<_> = unfinished.collect();
-    if survey.folders.is_empty() {
+    let mut faults: Vec<_> = listing.tie().into_iter().chain(listing.doubt.clone()).collect();
+    let mut remarks: Vec<_> = listing.unfinished.iter().map(Folder::why_unfinished).collect();
+    if listing.folders.is_empty() {
         faults.append(&mut remarks);
     }
-    let names: Vec<_> = survey.folders.iter().map(|folder| folder.name.to_string()).collect();
+    let names: Vec<_> = listing.folders.iter().map(|folder| folder.name.to_string()).collect();
     let mut ranges = Vec::new();
-    for folder in &mut survey.folders {
+    for folder in &mut listing.folders {
         folder.examine()?;
         if reads_all {
             verify(folder, progress)?;

@@ -25,7 +25,6 @@ pub struct FolderName {
     pub database: Option<String>,
 }
 
-/// Identifies the base with which a file begins.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct BaseIdentity {
     /// The generation in the seal; None if no seal follows the base directly.

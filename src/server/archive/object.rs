@@ -108,7 +108,6 @@ pub struct NextFolder {
 }
 
 impl PieceSummary {
-    /// The newest chained transaction.
     pub fn chained(&self) -> Option<&SealAndChainTip> {
         self.state.as_ref()?.chained.as_ref()
     }
@@ -140,19 +139,17 @@ impl LastCompleteTransaction {
         if let Some(last) = &self.chained {
             let previous_chain = Chain::from_hex(&last.previous_chain)?;
             let generation = Generation(last.generation);
-            let cut = Seq(last.cut);
-            let epoch = Epoch(last.epoch);
-            let seq = Seq(last.seq);
+            let seal = SealInfo { generation, cut: Seq(last.cut), previous_chain };
             let chain = Chain::from_hex(&last.chain)?;
-            let tip = Tip { epoch, seq, offset: last.offset, chain };
-            reached.sealed = Some((SealInfo { generation, cut, previous_chain }, tip));
+            let tip =
+                Tip { epoch: Epoch(last.epoch), seq: Seq(last.seq), offset: last.offset, chain };
+            reached.sealed = Some((seal, tip));
             reached.time_us = last.time_us;
         }
         Some(reached)
     }
 }
 
-/// Encodes an object that has no payload.
 pub fn encode(folder: &FolderName, name: &str, fields: &impl Serialize) -> Bytes {
     assemble(folder, name, fields, AS_IT_IS, &[])
 }
@@ -164,10 +161,8 @@ pub fn encode_piece(
     summary: &PieceSummary,
     bytes: &[u8],
 ) -> Result<Bytes, SourceError> {
-    let (encoding, payload) = store
-        .keys()
-        .encode(bytes)
-        .map_err(|error| SourceError::Refused(format!("cannot encode {name}: {error}")))?;
+    let refused = |error| SourceError::Refused(format!("cannot encode {name}: {error}"));
+    let (encoding, payload) = store.keys().encode(bytes).map_err(refused)?;
     Ok(assemble(folder, name, summary, encoding, &payload))
 }
 
@@ -243,16 +238,11 @@ pub fn get_piece(
 ) -> Result<(PieceSummary, Option<Bytes>), ObjectError> {
     let name = piece.to_string();
     let (summary, bytes) = if folder.is_version_1() {
-        (
-            PieceSummary::default(),
-            Some(store.get(folder.as_str(), &name)?.ok_or(ObjectError::Missing)?),
-        )
+        let bytes = store.get(folder.as_str(), &name)?.ok_or(ObjectError::Missing)?;
+        (PieceSummary::default(), Some(bytes))
     } else {
-        let (header, payload) = get_stored(store, folder, &name)?;
-        (
-            header.fields,
-            store.keys().decode(&header.name, &header.encoding, payload, piece.len() as usize)?,
-        )
+        let (ObjectHeader { name, encoding, fields }, payload) = get_stored(store, folder, &name)?;
+        (fields, store.keys().decode(&name, &encoding, payload, piece.len() as usize)?)
     };
     if bytes.as_ref().is_some_and(|bytes| !piece.has(bytes)) {
         return Err(ObjectError::Damaged("its content does not match the hash in its name".into()));

@@ -20,16 +20,18 @@ pub fn prune(
     store: &Arc<dyn Store>,
     since_us: u64,
 ) -> Result<Option<(usize, TransactionRef)>, ReplicaError> {
-    let mut survey = ArchiveListing::of(store)?;
-    if survey.doubt.is_some() || survey.tie().is_some() {
+    let mut listing = ArchiveListing::of(store)?;
+    if listing.doubt.is_some() || listing.tie().is_some() {
         return Ok(None);
     }
-    if ends_with_headless_upload(&mut survey.folders)? {
-        survey.folders.pop();
+    if ends_with_headless_upload(&mut listing.folders)? {
+        listing.folders.pop();
     }
-    let Some((kept, first)) = first_needed(&mut survey.folders, since_us)? else { return Ok(None) };
-    let (older, needed) = survey.folders.split_at_mut(kept);
-    let abandoned = survey.unfinished.iter().filter(|folder| folder.name < needed[0].name);
+    let Some((kept, first)) = first_needed(&mut listing.folders, since_us)? else {
+        return Ok(None);
+    };
+    let (older, needed) = listing.folders.split_at_mut(kept);
+    let abandoned = listing.unfinished.iter().filter(|folder| folder.name < needed[0].name);
     let needless = Vec::from_iter(abandoned.chain(older.iter()));
     if needless.is_empty() {
         return Ok(None);
@@ -81,13 +83,8 @@ fn first_needed(
         before.examine()?;
         let summary = before.furthest().1;
         let last_us = summary.last().map(|last| last.time_us).max(summary.current_us);
-        if before
-            .read_next()?
-            .ok()
-            .and_then(|next| next.since_us)
-            .max(last_us)
-            .is_none_or(|ended_us| ended_us <= since_us)
-        {
+        let rollback_us = before.read_next()?.ok().and_then(|next| next.since_us);
+        if rollback_us.max(last_us).is_none_or(|ended_us| ended_us <= since_us) {
             return Ok(Some((nth, first)));
         }
     }

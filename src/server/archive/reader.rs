@@ -18,12 +18,12 @@ use sha1::{Digest, Sha1};
 use super::choice::{self, FolderUpToPiece, RestoreObstacle, VerifiedState};
 use super::encoding::NEEDS_IDENTITY;
 use super::fetch::Fetcher;
+use super::folder::Folder;
 use super::object::PieceSummary;
 use super::store::Store;
-use super::survey::ArchiveListing;
+use super::survey::{ArchiveListing, NOT_AN_ARCHIVE};
 use super::words;
 
-/// Bytes hashed at a time.
 const HASH_BYTES: u64 = 1 << 20;
 
 /// Which state of an archive to take; by default the newest.
@@ -35,7 +35,6 @@ pub struct RestorePoint {
     pub with_older: bool,
 }
 
-/// Why a restore has failed.
 #[derive(Debug)]
 pub enum RestoreError {
     /// The archive does not have the requested state. `whole` is the newest complete state before it.
@@ -72,15 +71,9 @@ impl Reader {
         restore_point: RestorePoint,
     ) -> Arc<Mutex<Reader>> {
         let place = place.to_owned();
-        let offered = Vec::new();
-        Arc::new(Mutex::new(Reader {
-            store,
-            place,
-            restore_point,
-            survey: None,
-            offered,
-            lack: None,
-        }))
+        let reader =
+            Reader { store, place, restore_point, survey: None, offered: Vec::new(), lack: None };
+        Arc::new(Mutex::new(reader))
     }
 
     fn refused(&self, why: &str) -> SourceError {
@@ -96,47 +89,42 @@ impl Reader {
 
     fn survey(&self) -> Result<ArchiveListing, SourceError> {
         let refused = |why: String| Err(SourceError::Refused(why));
-        let mut survey = ArchiveListing::of(&self.store)?;
-        if survey.folders.is_empty() {
-            return refused(match survey.unfinished.first() {
-                Some(folder) => format!(
-                    "the first object of {} is missing, or its upload has not finished",
-                    folder.name
-                ),
-                None => "this is not an archive: the setting archive.url or replicate --archive creates one".to_owned(),
-            });
+        let mut listing = ArchiveListing::of(&self.store)?;
+        if listing.folders.is_empty() {
+            let unfinished = listing.unfinished.first().map(Folder::why_unfinished);
+            return refused(unfinished.unwrap_or_else(|| NOT_AN_ARCHIVE.to_owned()));
         }
-        let Some(up_to) = &self.restore_point.up_to else { return Ok(survey) };
-        survey.folders.retain(|folder| folder.name == up_to.folder);
-        survey.doubt = None;
-        let exists = match (survey.folders.first_mut(), &up_to.piece) {
+        let Some(up_to) = &self.restore_point.up_to else { return Ok(listing) };
+        listing.folders.retain(|folder| folder.name == up_to.folder);
+        listing.doubt = None;
+        let exists = match (listing.folders.first_mut(), &up_to.piece) {
             (Some(folder), Some(piece)) => folder.end_at(piece)?,
             (folder, _) => folder.is_some(),
         };
-        if exists { Ok(survey) } else { refused(format!("there is no {up_to}")) }
+        if exists { Ok(listing) } else { refused(format!("there is no {up_to}")) }
     }
 
     fn offer(&mut self) -> Result<(), SourceError> {
         self.offered.clear();
-        let survey = match &mut self.survey {
-            Some(survey) => survey,
+        let listing = match &mut self.survey {
+            Some(listing) => listing,
             None => self.survey.insert(self.survey()?),
         };
-        let chosen = match choice::choose(survey, self.restore_point.moment)? {
+        let chosen = match choice::choose(listing, self.restore_point.moment)? {
             Ok(chosen) => chosen,
             // A follower waits: the writer may be in the middle of an upload, or may repair the archive.
-            Err(lack) => return Err(SourceError::Lost(self.lack.insert(lack).why.clone())),
+            Err(obstacle) => return Err(SourceError::Lost(self.lack.insert(obstacle).why.clone())),
         };
-        let folder = &survey.folders[chosen];
+        let folder = &listing.folders[chosen];
         if !folder.can_read(folder.summary()) {
             return Err(SourceError::Refused(NEEDS_IDENTITY.to_owned()));
         }
         false_times::check(&folder.open().as_file(), folder.end(), self.restore_point.moment)
             .map_err(|why| SourceError::Refused(why.to_string()))?;
-        let timeline = survey.folders[chosen].name.timeline;
+        let timeline = listing.folders[chosen].name.timeline;
         let oldest = if self.restore_point.with_older { 0 } else { chosen };
         for nth in (oldest..=chosen).rev() {
-            let folder = &mut survey.folders[nth];
+            let folder = &mut listing.folders[nth];
             if folder.name.timeline == timeline {
                 folder.examine()?;
                 if nth == chosen || choice::whole_part(folder).is_some() {
@@ -149,9 +137,9 @@ impl Reader {
 
     /// Returns `error` unless it was caused by a bad piece, which the next list of files then avoids.
     fn learn(&mut self, mut error: ReplicaError) -> Result<(), ReplicaError> {
-        let Some(survey) = &mut self.survey else { return Err(error) };
+        let Some(listing) = &mut self.survey else { return Err(error) };
         for (nth, fetcher) in &self.offered {
-            match survey.folders[*nth].learn(fetcher, error) {
+            match listing.folders[*nth].learn(fetcher, error) {
                 Ok(()) => return Ok(()),
                 Err(other) => error = other,
             }
@@ -164,17 +152,18 @@ impl Reader {
         offered.ok_or_else(|| self.refused("that file was not listed"))
     }
 
-    /// The summary at the end of the folder that was offered.
     pub fn summary(&self) -> PieceSummary {
         let chosen = self.survey.as_ref().zip(self.offered.first());
-        chosen.map(|(survey, (nth, _))| survey.folders[*nth].summary().clone()).unwrap_or_default()
+        chosen
+            .map(|(listing, (nth, _))| listing.folders[*nth].summary().clone())
+            .unwrap_or_default()
     }
 
     /// A remark for the user about the state that was offered, if there is something to point out.
     pub fn remark(&self) -> Option<String> {
-        let survey = self.survey.as_ref()?;
-        let chosen = &survey.folders[self.offered.first()?.0].name;
-        let newest = &survey.folders.last()?.name;
+        let listing = self.survey.as_ref()?;
+        let chosen = &listing.folders[self.offered.first()?.0].name;
+        let newest = &listing.folders.last()?.name;
         if chosen.timeline < newest.timeline {
             return Some(format!(
                 "this state belongs to timeline {}; a rollback has since started timeline {}, which may lack the last \
@@ -182,23 +171,20 @@ impl Reader {
                 chosen.timeline, newest.timeline
             ));
         }
-        let later = survey.unfinished.iter().find(|folder| folder.name > *newest);
-        let later = later.filter(|_| {
-            self.restore_point.moment.is_none() && self.restore_point.up_to.is_none()
-        })?;
-        Some(format!(
-            "the database has later states, whose upload to {} has not finished",
-            later.name
-        ))
+        if self.restore_point.moment.is_some() || self.restore_point.up_to.is_some() {
+            return None;
+        }
+        let later = &listing.unfinished.iter().find(|folder| folder.name > *newest)?.name;
+        Some(format!("the database has later states, whose upload to {later} has not finished"))
     }
 }
 
 /// Runs one round of `replica` with an archive as the source, and repeats it without any object that is found damaged.
-/// `tell` gets the cause of a refusal before the search for the newest complete state, which reads all its objects.
+/// `on_refusal` gets the cause before the search for the newest complete state, which reads all its objects.
 pub fn restore(
     reader: &Arc<Mutex<Reader>>,
     replica: &mut Replica,
-    tell: &mut dyn FnMut(&str),
+    on_refusal: &mut dyn FnMut(&str),
 ) -> Result<Report, RestoreError> {
     let source: SharedSource = reader.clone();
     let RestoreObstacle { why, folders } = loop {
@@ -208,16 +194,16 @@ pub fn restore(
         };
         let mut reader = lock(reader);
         match reader.lack.take() {
-            Some(lack) => break lack,
+            Some(obstacle) => break obstacle,
             None => reader.learn(error)?,
         }
     };
     replica.discard_part()?;
     let mut reader = lock(reader);
     let why = format!("{}: {why}", reader.place);
-    tell(&why);
-    let survey = reader.survey.as_mut().expect("a survey has shown the lack");
-    let whole = choice::newest_whole(&mut survey.folders[..folders])?;
+    on_refusal(&why);
+    let listing = reader.survey.as_mut().expect("a survey has shown the lack");
+    let whole = choice::newest_whole(&mut listing.folders[..folders])?;
     Err(RestoreError::Lacks { why, whole: whole.map(Box::new) })
 }
 
@@ -233,7 +219,7 @@ impl std::fmt::Display for VerifiedState {
 impl Source for Reader {
     fn files(&mut self) -> Result<Vec<FileOffer>, SourceError> {
         self.offer().map_err(|error| self.located(error))?;
-        let folders = self.survey.as_ref().map_or(&[][..], |survey| &survey.folders);
+        let folders = self.survey.as_ref().map_or(&[][..], |listing| &listing.folders);
         let offered = |(id, (nth, fetcher)): (usize, &(usize, Fetcher))| FileOffer {
             id: id as u32,
             name: format!("{}/{}", self.place, folders[*nth].name),
@@ -247,8 +233,11 @@ impl Source for Reader {
         let summary = self.survey.as_ref()?.folders[self.offered.first()?.0].summary();
         // Without a list of generations, a later file could be of another timeline than the replica.
         let is_first_timeline = self.survey.as_ref()?.folders.last()?.name.timeline == 1;
-        let origin =
-            summary.origin.as_deref().and_then(Origin::from_hex).filter(|_| is_first_timeline);
+        let origin = if is_first_timeline {
+            summary.origin.as_deref().and_then(Origin::from_hex)
+        } else {
+            None
+        };
         Some(Provenance { cluster: summary.cluster.clone()?, origin, ..Provenance::default() })
     }
 

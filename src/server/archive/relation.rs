@@ -12,7 +12,8 @@ use super::names::{BaseIdentity, FolderName, Piece};
 use super::object::SealAndChainTip;
 use super::upload;
 
-/// How a replica's file is related to the newest folder of an archive.
+use FileToFolderRelation::{Continues, Follows, Older, Unproved};
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FileToFolderRelation {
     /// The file begins with everything that the folder has.
@@ -27,7 +28,6 @@ pub enum FileToFolderRelation {
     Unproved,
 }
 
-/// A file that is to be archived.
 pub struct FileToArchive<'a> {
     pub held: &'a ReplicaFile,
     pub base: &'a BaseIdentity,
@@ -39,15 +39,13 @@ pub struct FileToArchive<'a> {
 
 pub fn base(file: &Arc<dyn DiskFile>) -> Result<BaseIdentity, ReplicaError> {
     let (generation, hash) = base_of(file)?;
-    Ok(BaseIdentity {
-        generation: generation.map(|number| number.0),
-        hash: hash.to_string()[..16].into(),
-    })
+    let generation = generation.map(|number| number.0);
+    Ok(BaseIdentity { generation, hash: hash.to_string()[..16].into() })
 }
 
-/// Whether the file has the piece's bytes.
-pub fn contains(held: &ReplicaFile, piece: &Piece) -> Result<bool, ReplicaError> {
-    Ok(piece.to <= held.end && piece.has(&upload::read(held, piece.from, piece.to)?))
+pub fn contains(replica_file: &ReplicaFile, piece: &Piece) -> Result<bool, ReplicaError> {
+    Ok(piece.to <= replica_file.end
+        && piece.has(&upload::read(replica_file, piece.from, piece.to)?))
 }
 
 impl FileToArchive<'_> {
@@ -59,50 +57,42 @@ impl FileToArchive<'_> {
     /// Whether a rollback has discarded commits of this file. Such a file can still look like a continuation of the new
     /// timeline, as long as that timeline has no commits of its own.
     pub fn was_given_up(&self, folder: &Folder) -> bool {
-        self.archived_object().filter(|(old, _)| old.timeline < folder.name.timeline).is_some_and(
-            |(old, piece)| {
-                let end = folder.furthest().0.map_or(0, |last| last.to);
-                let is_further = old.base == folder.name.base && piece.to > end;
-                is_further || old.base.generation > folder.name.base.generation
-            },
-        )
+        let Some((old, piece)) = self.archived_object() else { return false };
+        let end = folder.furthest().0.map_or(0, |last| last.to);
+        let is_further = old.base == folder.name.base && piece.to > end;
+        let is_later_generation = old.base.generation > folder.name.base.generation;
+        old.timeline < folder.name.timeline && (is_further || is_later_generation)
     }
 
     pub fn relation(&self, folder: &Folder) -> Result<FileToFolderRelation, ReplicaError> {
         let (last_piece, summary) = folder.furthest();
-        let is_same_base = *self.base == folder.name.base;
         let Some(last_piece) = last_piece else { return Ok(self.relation_by_name(&folder.name)) };
-        if is_same_base {
+        if *self.base == folder.name.base {
             return self.compare(folder, &last_piece);
         }
         // The replica once had the folder's whole file, and has since only followed packs.
         let has_had = self.archived == Some(&format!("{}/{last_piece}", folder.name));
         let origin = self.held.origin.map(|origin| origin.to_string());
         let is_same_cluster = origin.is_some() && origin == summary.origin;
-        let (Some((seal, meta, _)), Some(last)) = (seal_of(&self.held.file)?, summary.chained())
-        else {
-            return Ok(if has_had {
-                FileToFolderRelation::Follows
-            } else {
-                FileToFolderRelation::Unproved
-            });
+        let Some(((seal, meta, _), last)) = seal_of(&self.held.file)?.zip(summary.chained()) else {
+            return Ok(if has_had { Follows } else { Unproved });
         };
         let is_next = seal.generation.0 == last.generation + 1;
         Ok(if seal.generation.0 < last.generation {
-            FileToFolderRelation::Older
+            Older
         } else if is_next && meta.is_restore() && seal.cut.0 < last.seq {
             // The transactions after the cut have lost their objects, so no chain leads from one file to the other.
             let is_proved = last.epoch == meta.epoch.0 && (has_had || is_same_cluster);
-            if is_proved { FileToFolderRelation::Follows } else { FileToFolderRelation::Unproved }
+            if is_proved { Follows } else { Unproved }
         } else if is_next && seal.cut.0 <= last.seq {
             self.overlap(&seal, last)?
         } else if seal.generation.0 > last.generation
             && (seal.cut.0 >= last.seq && meta.epoch.0 >= last.epoch)
             && (has_had || is_same_cluster)
         {
-            FileToFolderRelation::Follows
+            Follows
         } else {
-            FileToFolderRelation::Unproved
+            Unproved
         })
     }
 
@@ -120,40 +110,36 @@ impl FileToArchive<'_> {
         let ours = self.base.generation;
         let theirs = name.base.generation;
         if *self.base == name.base && (is_ours || ours > Some(1)) {
-            FileToFolderRelation::Continues
+            Continues
         } else if was_in.as_ref() == Some(name) || (is_ours && ours > theirs) {
-            FileToFolderRelation::Follows
+            Follows
         } else {
-            FileToFolderRelation::Unproved
+            Unproved
         }
     }
 
-    /// Compares the file with a folder that has the same base.
     fn compare(
         &self,
         folder: &Folder,
         last_piece: &Piece,
     ) -> Result<FileToFolderRelation, ReplicaError> {
-        let held = self.held;
+        let replica_file = self.held;
         let summary = folder.furthest().1;
         // A chain covers all bytes before it, so those need no comparison.
         let chain_end = summary.state.as_ref().filter(|state| state.foreign.is_none());
         let chain_end = chain_end.and_then(|state| Some(state.chained.as_ref()?.offset));
-        let proved =
-            chain_end.filter(|end| *end <= held.end).map_or(0, |end| end.saturating_sub(20));
+        let proved = chain_end
+            .filter(|end| *end <= replica_file.end)
+            .map_or(0, |end| end.saturating_sub(20));
         let row = folder.row();
         let unread = &row[row.partition_point(|piece| piece.to <= proved.max(self.compared))..];
         let beyond = (last_piece.to > folder.end()).then_some(last_piece);
-        for piece in unread.iter().chain(beyond).take_while(|piece| piece.to <= held.end) {
-            if !contains(held, piece)? {
-                return Ok(FileToFolderRelation::Unproved);
+        for piece in unread.iter().chain(beyond).take_while(|piece| piece.to <= replica_file.end) {
+            if !contains(replica_file, piece)? {
+                return Ok(Unproved);
             }
         }
-        Ok(if last_piece.to <= held.end {
-            FileToFolderRelation::Continues
-        } else {
-            FileToFolderRelation::Older
-        })
+        Ok(if last_piece.to <= replica_file.end { Continues } else { Older })
     }
 
     /// Decides for a file of the next generation whose cut the folder reaches. The transactions after the cut are in
@@ -173,11 +159,11 @@ impl FileToArchive<'_> {
             }
         })?;
         Ok(if seq < last.seq {
-            FileToFolderRelation::Older
+            Older
         } else if chain.to_string() == last.chain {
-            FileToFolderRelation::Follows
+            Follows
         } else {
-            FileToFolderRelation::Unproved
+            Unproved
         })
     }
 }

@@ -63,23 +63,22 @@ impl Client {
         if sends_checksums {
             builder = builder.with_checksum_algorithm(Checksum::SHA256);
         }
-        let inner = settings.configure(builder, &keys_in_file).build();
-        Ok(Client {
-            inner: inner.map_err(|error| explain(&error, false))?,
-            keys_in_file,
-            sends_checksums,
-        })
+        let built = settings.configure(builder, &keys_in_file).build();
+        let inner = built.map_err(|error| explain(&error, false))?;
+        Ok(Client { inner, keys_in_file, sends_checksums })
     }
 }
 
 impl S3Store {
     pub fn open(url: &Url, keys: ArchiveEncryptionKeys) -> Result<S3Store, String> {
         let is_bare = url.port().is_none() && url.query().is_none() && url.fragment().is_none();
-        let parsed = object_store::ObjectStoreScheme::parse(url).ok().filter(|_| is_bare);
-        let Some((object_store::ObjectStoreScheme::AmazonS3, root)) = parsed else {
-            return Err(
-                "write s3://BUCKET/PREFIX; to use a server other than AWS, set AWS_ENDPOINT".into(),
-            );
+        let root = match object_store::ObjectStoreScheme::parse(url) {
+            Ok((object_store::ObjectStoreScheme::AmazonS3, root)) if is_bare => root,
+            _ => {
+                let why =
+                    "write s3://BUCKET/PREFIX; to use a server other than AWS, set AWS_ENDPOINT";
+                return Err(why.into());
+            }
         };
         let settings = AwsVariables::of_environment()?;
         let endpoint = settings.endpoint()?;
@@ -140,9 +139,8 @@ impl S3Store {
     ) -> Result<object_store::Result<T>, SourceError> {
         let limit = SILENCE_MAX + Duration::from_secs(bytes / DRAIN_RATE_MIN);
         self.runtime.block_on(async { tokio::time::timeout(limit, step).await }).map_err(|_| {
-            SourceError::Lost(
-                self.with_proxy(format!("the server has been silent for {} s", limit.as_secs())),
-            )
+            let why = format!("the server has been silent for {} s", limit.as_secs());
+            SourceError::Lost(self.with_proxy(why))
         })
     }
 

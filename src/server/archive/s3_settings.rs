@@ -47,7 +47,8 @@ impl AwsVariables {
     }
 
     fn credentials_file(&self) -> Option<&str> {
-        self.get("AWS_SHARED_CREDENTIALS_FILE").filter(|_| self.get("AWS_ACCESS_KEY_ID").is_none())
+        let has_key = self.get("AWS_ACCESS_KEY_ID").is_some();
+        if has_key { None } else { self.get("AWS_SHARED_CREDENTIALS_FILE") }
     }
 
     /// Applies the variables, and then the keys of the credentials file.
@@ -76,10 +77,8 @@ impl AwsVariables {
             let rule = rule.trim().trim_start_matches('.');
             rule == "*" || host == rule || host.ends_with(&format!(".{rule}"))
         };
-        if value("NO_PROXY")
-            .or(value("no_proxy"))
-            .is_some_and(|rules| rules.split(',').any(is_exempt))
-        {
+        let exemptions = value("NO_PROXY").or(value("no_proxy"));
+        if exemptions.is_some_and(|rules| rules.split(',').any(is_exempt)) {
             return None;
         }
         let is_plain = endpoint.is_some_and(|endpoint| endpoint.scheme() == "http");
@@ -119,15 +118,15 @@ impl AwsVariables {
         let has_other_source = has("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI")
             || PAIRS.iter().any(|(one, other)| has(one) && has(other));
         let half = PAIRS.iter().find(|(one, _)| has(one));
-        let half = half
-            .map(|(one, other)| format!("{one} is set, but {other} is not: set both, or neither"));
         match (self.get("AWS_ACCESS_KEY_ID"), self.get("AWS_SECRET_ACCESS_KEY")) {
             (Some(_), Some(_)) => Ok(false),
             (Some(_), None) => Err(format!("{NO_KEYS}; the second is missing")),
             _ if self.credentials_file().is_some() => Ok(false),
             (None, Some(_)) => Err(format!("{NO_KEYS}; the first is missing")),
             _ if has_other_source || self.is_on("AWS_SKIP_SIGNATURE") => Ok(false),
-            _ if half.is_some() => Err(half.unwrap_or_default()),
+            _ if let Some((one, other)) = half => {
+                Err(format!("{one} is set, but {other} is not: set both, or neither"))
+            }
             _ if self.is_on("AWS_EC2_METADATA_DISABLED") => Err(NO_KEYS.to_owned()),
             _ if has_endpoint && self.get("AWS_METADATA_ENDPOINT").is_none() => {
                 Err(NO_KEYS.to_owned())

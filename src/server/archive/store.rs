@@ -32,7 +32,6 @@ pub trait Store: Send + Sync {
     /// Removes an object. It is not an error if the object is missing.
     fn remove(&self, folder: &str, name: &str) -> Result<(), SourceError>;
 
-    /// The keys that encrypt and decrypt the payloads of objects.
     fn keys(&self) -> &ArchiveEncryptionKeys;
 
     /// Whether a reader should fetch objects before it needs them, which takes threads and memory.
@@ -43,8 +42,9 @@ pub trait Store: Send + Sync {
 
 /// The directory of an archive that `open` accepts. None for S3.
 pub fn local_path(place: &str) -> Option<PathBuf> {
-    match Url::parse(place).ok().filter(|_| place.contains("://")) {
-        Some(url) => url.to_file_path().ok().filter(|_| url.scheme() == "file"),
+    match parse_url(place) {
+        Some(url) if url.scheme() == "file" => url.to_file_path().ok(),
+        Some(_) => None,
         None => Some(PathBuf::from(place)),
     }
 }
@@ -56,8 +56,7 @@ pub fn open(
     keys: ArchiveEncryptionKeys,
 ) -> Result<Arc<dyn Store>, SourceError> {
     let refused = |why: &dyn std::fmt::Display| SourceError::Refused(format!("{place}: {why}"));
-    let url = Url::parse(place).ok().filter(|_| place.contains("://"));
-    let path = match &url {
+    let path = match &parse_url(place) {
         Some(url) if url.scheme() == "file" => {
             url.to_file_path().map_err(|()| refused(&"write a local directory as file:///PATH"))?
         }
@@ -75,6 +74,10 @@ pub fn open(
     };
     check_directory(&path, writes).map_err(|why| SourceError::Refused(why.to_string()))?;
     Ok(Arc::new(DirectoryStore::new(path, writes, keys)))
+}
+
+fn parse_url(place: &str) -> Option<Url> {
+    if place.contains("://") { Url::parse(place).ok() } else { None }
 }
 
 fn check_directory(path: &Path, writes: bool) -> anyhow::Result<()> {

@@ -10,15 +10,15 @@ use super::names::{FolderName, NEXT, VERSION};
 use super::object::ObjectError;
 use super::store::Store;
 
-/// The folders that one listing of an archive has found.
+pub(super) const NOT_AN_ARCHIVE: &str =
+    "this is not an archive: the setting archive.url or replicate --archive creates one";
+
 pub struct ArchiveListing {
     /// The folders, oldest first. The newest may have no objects, and be known only because its predecessor names it.
     pub folders: Vec<Folder>,
     /// The folders whose first upload has not ended. They are not part of the history.
     pub unfinished: Vec<Folder>,
-    /// Number of objects that were listed.
     pub objects: usize,
-    /// Why the last folder may not be the newest one.
     pub doubt: Option<String>,
 }
 
@@ -47,9 +47,9 @@ impl ArchiveListing {
         let (unfinished, mut folders): (Vec<_>, Vec<_>) =
             found.into_values().filter(|folder| !is_empty(folder)).partition(Folder::is_unfinished);
         folders.sort_by(|one, other| one.name.cmp(&other.name));
-        let mut survey = ArchiveListing { folders, unfinished, objects, doubt: None };
-        survey.find_lost_folder(store)?;
-        Ok(survey)
+        let mut listing = ArchiveListing { folders, unfinished, objects, doubt: None };
+        listing.find_lost_folder(store)?;
+        Ok(listing)
     }
 
     /// Adds the successor that the last folder names, if any. That folder was once complete, whatever is left of it.
@@ -61,22 +61,24 @@ impl ArchiveListing {
         });
         match next {
             Ok(name) => {
-                let listed = self.unfinished.iter().position(|folder| folder.name == name);
-                let mut folder = match listed {
-                    Some(nth) => self.unfinished.remove(nth),
-                    None => Folder::new(store, name),
-                };
+                let mut folder = self.take_unfinished_or_new(store, name);
                 folder.is_named = true;
                 self.folders.push(folder);
             }
             Err(why) => {
-                self.doubt = Some(format!(
-                    "the folder after {} is missing, and {NEXT} there {why}",
-                    last.name
-                ));
+                let last = &last.name;
+                self.doubt =
+                    Some(format!("the folder after {last} is missing, and {NEXT} there {why}"));
             }
         }
         Ok(())
+    }
+
+    pub fn take_unfinished_or_new(&mut self, store: &Arc<dyn Store>, name: FolderName) -> Folder {
+        match self.unfinished.iter().position(|folder| folder.name == name) {
+            Some(nth) => self.unfinished.remove(nth),
+            None => Folder::new(store, name),
+        }
     }
 
     /// Returns a message if two writers have created folders at the same time, so that the newest history is unknown.
@@ -89,8 +91,7 @@ impl ArchiveListing {
                 && !other.is_version_1()
                 && (is_same_place || other.database != last.database)
         };
-        let earlier = self.folders.iter().rev().skip(1).map(|folder| &folder.name);
-        let rival = earlier.into_iter().find(is_rival)?;
+        let rival = self.folders.iter().rev().skip(1).map(|folder| &folder.name).find(is_rival)?;
         Some(format!("{rival} and {last} are two histories that were started at the same time"))
     }
 }

@@ -18,14 +18,14 @@ use super::store::Store;
 /// The pieces that are missing from a folder.
 pub struct PiecesToUpload {
     pub pieces: Vec<(Piece, PieceSummary)>,
-    /// The time of the first transaction after the `later_than_us` that was passed to `plan`.
+    /// The time of the first transaction after the `later_than_us` that was passed to `plan_pieces`.
     pub later_us: Option<u64>,
 }
 
 /// Plans the pieces that follow `after`, the folder's last piece. `summary` is that piece's, or that of an empty file.
 /// Pieces end at multiples of `piece_bytes`, so that an interrupted upload, or another writer's, has the same ones.
 pub fn plan(
-    held: &ReplicaFile,
+    replica_file: &ReplicaFile,
     after: Option<Piece>,
     mut summary: PieceSummary,
     piece_bytes: u64,
@@ -33,12 +33,12 @@ pub fn plan(
 ) -> Result<PiecesToUpload, ReplicaError> {
     let mut plan = PiecesToUpload { pieces: Vec::new(), later_us: None };
     let mut from = after.map_or(0, |piece| piece.to);
-    if from >= held.end {
+    if from >= replica_file.end {
         return Ok(plan);
     }
     let mut scan = match summary.state.as_ref().and_then(LastCompleteTransaction::reached) {
-        Some(reached) => Scan::going_on(held.file.clone(), held.end, &reached),
-        None => Scan::up_to(held.file.clone(), held.end).expecting_chain()?,
+        Some(reached) => Scan::going_on(replica_file.file.clone(), replica_file.end, &reached),
+        None => Scan::up_to(replica_file.file.clone(), replica_file.end).expecting_chain()?,
     };
     // The states before and after the scan's last step.
     let mut before = scan.reached();
@@ -46,9 +46,9 @@ pub fn plan(
     let mut first = summary.first;
     let mut previous = after;
     // In a restored file, the transactions up to the seal's epoch are the previous file's history: no restore points.
-    let restore = seal_of(&held.file)?.map(|(_, meta, _)| meta).filter(TxMeta::is_restore);
-    while from < held.end {
-        let to = held.end.min((from / piece_bytes + 1) * piece_bytes);
+    let restore = seal_of(&replica_file.file)?.map(|(_, meta, _)| meta).filter(TxMeta::is_restore);
+    while from < replica_file.end {
+        let to = replica_file.end.min((from / piece_bytes + 1) * piece_bytes);
         while scan.position().0 < to {
             // After the base, a step is one transaction.
             let budget = if now.is_some() { 1 } else { to - scan.position().0 };
@@ -65,7 +65,7 @@ pub fn plan(
                     }
                 }
             })?;
-            if !matches!(progress, ScanStepResult::More) && scan.position().0 < held.end {
+            if !matches!(progress, ScanStepResult::More) && scan.position().0 < replica_file.end {
                 return Err(scan.corrupt("a transaction is not complete any more").into());
             }
             before = now;
@@ -74,8 +74,8 @@ pub fn plan(
         let reached = [now, before].into_iter().flatten().find(|reached| reached.end <= to);
         summary.first = first;
         summary.state = reached.as_ref().map(LastCompleteTransaction::of);
-        let piece = Piece::after(previous.as_ref(), &read(held, from, to)?);
-        let current_us = summary.current_us.filter(|_| to == held.end);
+        let piece = Piece::after(previous.as_ref(), &read(replica_file, from, to)?);
+        let current_us = if to == replica_file.end { summary.current_us } else { None };
         plan.pieces.push((piece, PieceSummary { current_us, ..summary.clone() }));
         from = to;
         previous = Some(piece);
@@ -83,19 +83,17 @@ pub fn plan(
     Ok(plan)
 }
 
-pub fn read(held: &ReplicaFile, from: u64, to: u64) -> Result<Vec<u8>, ReplicaError> {
+pub fn read(replica_file: &ReplicaFile, from: u64, to: u64) -> Result<Vec<u8>, ReplicaError> {
     let mut bytes = vec![0; (to - from) as usize];
-    held.file.read_at(from, &mut bytes)?;
+    replica_file.file.read_at(from, &mut bytes)?;
     Ok(bytes)
 }
 
-/// An upload of pieces to one folder.
 pub struct Upload<'a> {
     pub store: &'a dyn Store,
     pub folder: &'a FolderName,
     /// The pieces that the folder already lists. An intact one is not written again.
     pub listed: &'a BTreeSet<Piece>,
-    /// Number of pieces that are written at once.
     pub lanes: usize,
 }
 
@@ -103,16 +101,16 @@ impl Upload<'_> {
     /// Uploads `pieces`, and returns the number of new bytes. The first piece of a file is written last.
     pub fn run(
         &self,
-        held: &ReplicaFile,
+        replica_file: &ReplicaFile,
         pieces: &[(Piece, PieceSummary)],
     ) -> Result<u64, ReplicaError> {
         let (first, rest) = pieces.split_at(pieces.partition_point(|(piece, _)| piece.from == 0));
-        Ok(self.all(held, rest)? + self.all(held, first)?)
+        Ok(self.all(replica_file, rest)? + self.all(replica_file, first)?)
     }
 
     fn all(
         &self,
-        held: &ReplicaFile,
+        replica_file: &ReplicaFile,
         pieces: &[(Piece, PieceSummary)],
     ) -> Result<u64, ReplicaError> {
         let waiting = Mutex::new(pieces.iter());
@@ -121,7 +119,9 @@ impl Upload<'_> {
             let mut added = 0;
             loop {
                 let Some((piece, summary)) = waiting().next() else { return Ok(added) };
-                added += self.one(held, piece, summary).inspect_err(|_| *waiting() = [].iter())?;
+                added += self
+                    .one(replica_file, piece, summary)
+                    .inspect_err(|_| *waiting() = [].iter())?;
             }
         };
         std::thread::scope(|scope| {
@@ -136,7 +136,7 @@ impl Upload<'_> {
 
     fn one(
         &self,
-        held: &ReplicaFile,
+        replica_file: &ReplicaFile,
         piece: &Piece,
         summary: &PieceSummary,
     ) -> Result<u64, ReplicaError> {
@@ -147,13 +147,10 @@ impl Upload<'_> {
                 Err(ObjectError::Missing | ObjectError::Damaged(_)) => {}
             }
         }
-        let bytes = read(held, piece.from, piece.to)?;
+        let bytes = read(replica_file, piece.from, piece.to)?;
         if !piece.has(&bytes) {
-            let why = format!(
-                "{} has changed at offset {} while it was read",
-                held.file.name(),
-                piece.from
-            );
+            let file = replica_file.file.name();
+            let why = format!("{file} has changed at offset {} while it was read", piece.from);
             return Err(ReplicaError::Refused(why));
         }
         let name = piece.to_string();

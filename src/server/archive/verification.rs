@@ -15,12 +15,12 @@ const DAY_US: u64 = 86_400_000_000;
 /// The daily budget of requests: this many, plus some for each update of the previous day that had new data.
 const REQUESTS: u64 = 300;
 const REQUESTS_PER_UPLOAD: u64 = 4;
-/// The daily budget of bytes: this many times the length of the newest file, but at least `BYTES_MIN`.
+/// The daily budget of bytes: this many times the length of the newest file, but at least `DAILY_BYTES_MIN`.
 const FILE_LENGTHS: u64 = 4;
 const BYTES_MIN: u64 = 256 << 20;
 
 impl ArchiveHealthTracker {
-    /// Whether `verify` has something to do. `every_us` is the setting `scrub.every`.
+    /// Whether `continue_verification` has something to do. `every_us` is the setting `scrub.every`.
     pub fn is_verification_due(&self, every_us: u64, now_us: u64) -> bool {
         let verified_us = self.lock().verified_wall_us;
         let pass = self.change_pass(|pass| pass.clone());
@@ -74,7 +74,8 @@ impl ArchiveHealthTracker {
             let from = if position.as_ref() == Some(&folder.name) { offset } else { 0 };
             for piece in folder.row().iter().filter(|piece| piece.to > from) {
                 self.change_pass(|pass| {
-                    (pass.folder, pass.offset) = (folder.name.to_string(), piece.from)
+                    pass.folder = folder.name.to_string();
+                    pass.offset = piece.from;
                 });
                 if !self.has_budget(every_us, now_us) || !self.read(store, &folder.name, piece)? {
                     self.note_reach(review);
@@ -84,7 +85,8 @@ impl ArchiveHealthTracker {
             self.change_pass(|pass| {
                 // A pass that resumed within this folder has not read the damage that a probe found at its beginning.
                 if pass.fault_folder == folder.name.as_str() && from <= pass.fault_offset {
-                    (pass.fault, pass.fault_folder) = Default::default();
+                    pass.fault.clear();
+                    pass.fault_folder.clear();
                 }
             });
         }
@@ -92,11 +94,15 @@ impl ArchiveHealthTracker {
             |name: &str| review.survey.folders.iter().any(|folder| folder.name.as_str() == name);
         let started_us = self.change_pass(|pass| {
             if !is_listed(&pass.fault_folder) {
-                (pass.fault, pass.fault_folder) = Default::default();
+                pass.fault.clear();
+                pass.fault_folder.clear();
             }
-            Some(std::mem::take(&mut pass.started_wall_us)).filter(|_| pass.fault.is_empty())
+            let started_us = std::mem::take(&mut pass.started_wall_us);
+            pass.fault.is_empty().then_some(started_us)
         });
-        if let Some(started_us) = started_us.filter(|_| review.findings.is_sound()) {
+        if review.findings.is_sound()
+            && let Some(started_us) = started_us
+        {
             self.lock().verified_wall_us = started_us;
         }
         self.note_reach(review);

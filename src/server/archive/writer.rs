@@ -16,6 +16,7 @@ use packmaster_core::types::{Epoch, Now};
 use super::folder::{Folder, FolderRecipients};
 use super::names::{BaseIdentity, FolderName, HEAD, NEXT, Piece};
 use super::object::{self, FolderHead, NextFolder, PieceSummary};
+use super::relation::FileToFolderRelation::{Continues, Follows, GivenUp, Older, Unproved};
 use super::relation::{self, FileToArchive, FileToFolderRelation};
 use super::store::Store;
 use super::survey::ArchiveListing;
@@ -36,7 +37,6 @@ pub struct ArchiveUpdateRequest {
     pub cluster: Option<String>,
     /// As in `Provenance`.
     pub rollback: Option<Epoch>,
-    /// A time at which the source had nothing newer than the file.
     pub current: Option<UpToDateAt>,
     /// The user has asked for a rollback.
     pub rebase: bool,
@@ -69,7 +69,6 @@ pub enum WriteOutcome {
     Undecided,
 }
 
-/// Why the archive was not updated.
 #[derive(Debug, thiserror::Error)]
 pub enum WriteError {
     /// `--rebase` would begin a new timeline.
@@ -77,7 +76,7 @@ pub enum WriteError {
     NeedsRebase(String),
     #[error("{0}: give this database an archive of its own")]
     OtherDatabase(String),
-    /// The archive is missing what `Writer::expected` names.
+    /// The archive is missing what `Writer::expected_end` names.
     #[error("{0}")]
     Missing(String),
     #[error(transparent)]
@@ -98,9 +97,9 @@ pub struct ExpectedArchiveEnd {
 }
 
 impl ExpectedArchiveEnd {
-    /// Why `survey` is not the expected archive. The loss of only some objects of the newest folder does not count.
-    fn why_missing(&self, survey: &ArchiveListing) -> Option<String> {
-        let Some(newest) = survey.folders.last() else {
+    /// Why `listing` is not the expected archive. The loss of only some objects of the newest folder does not count.
+    fn why_missing(&self, listing: &ArchiveListing) -> Option<String> {
+        let Some(newest) = listing.folders.last() else {
             return Some("it is empty, although it was written before".to_owned());
         };
         let folder = self.folder.as_ref()?;
@@ -131,24 +130,22 @@ pub struct Writer {
     clock: Option<(ClockJumpFilter, Instant)>,
     /// The known state of the archive. If None, the next update lists the archive.
     survey: Option<ArchiveListing>,
-    /// The time at which the archive had everything in `survey`.
+    /// The time at which the archive had everything in `cached_listing`.
     seen: Instant,
     updates_since_listing: usize,
     is_undecided: bool,
     has_failed: bool,
     may_prune: bool,
-    /// The file of the last update, and its base.
     base: Option<(Arc<dyn DiskFile>, BaseIdentity)>,
     /// The last piece of the archive that a file of the replica contained.
     archived: Option<ArchivedPiece>,
-    /// `archived` refers to the file of the last update, which need not be compared again up to that piece.
+    /// `last_archived_piece` refers to the file of the last update, which need not be compared again up to that piece.
     is_compared: bool,
     remarks: Vec<String>,
 }
 
 /// A piece of the archive that a file of the replica contained.
 struct ArchivedPiece {
-    /// The number of the replica's copy.
     copy: u64,
     folder: FolderName,
     piece: Piece,
@@ -189,7 +186,6 @@ impl Writer {
         self.archived.as_ref().map(|last| (last.copy, format!("{}/{}", last.folder, last.piece)))
     }
 
-    /// The folder that was written last, and the length of its file.
     pub fn position(&self) -> Option<(String, u64)> {
         self.archived.as_ref().map(|last| (last.folder.to_string(), last.piece.to))
     }
@@ -232,25 +228,24 @@ impl Writer {
         }
         if let Some((folders, first)) = removed {
             self.survey = None;
-            self.remarks.push(format!(
-                "removed old folders: {folders}; it now begins with {}",
-                words::point(first)
-            ));
+            let first = words::point(first);
+            self.remarks
+                .push(format!("removed old folders: {folders}; it now begins with {first}"));
         }
         Ok(())
     }
 
     /// The generation and seq at which the archive ends; None unless it belongs to the cluster with this origin.
     pub fn end_of(&self, origin: Option<Origin>) -> Result<Option<(u64, u64)>> {
-        let mut survey = ArchiveListing::of(&self.store)?;
-        let Some(newest) = survey.folders.last_mut() else { return Ok(None) };
+        let mut listing = ArchiveListing::of(&self.store)?;
+        let Some(newest) = listing.folders.last_mut() else { return Ok(None) };
         newest.examine()?;
         let summary = newest.summary();
         let is_ours = summary.origin == origin.map(|origin| origin.to_string());
-        Ok(summary.chained().filter(|_| is_ours).map(|last| (last.generation, last.seq)))
+        let end = summary.chained().map(|last| (last.generation, last.seq));
+        Ok(if is_ours { end } else { None })
     }
 
-    /// Takes the messages for the user about what updates have found.
     pub fn take_remarks(&mut self) -> Vec<String> {
         std::mem::take(&mut self.remarks)
     }
@@ -263,7 +258,7 @@ impl Writer {
         idle_us: u64,
     ) -> Result<WriteOutcome, WriteError> {
         let written =
-            self.look(update).and_then(|survey| self.update_with(survey, update, idle_us));
+            self.look(update).and_then(|listing| self.update_with(listing, update, idle_us));
         self.is_undecided = matches!(written, Ok(WriteOutcome::Undecided));
         self.verifies_all &= !matches!(written, Ok(WriteOutcome::Added(_)));
         self.has_failed = matches!(written, Err(WriteError::Failed(_)));
@@ -273,136 +268,148 @@ impl Writer {
     /// The present state of the archive or, after an undecided update, the state that this update saw.
     fn look(&mut self, update: &ArchiveUpdateRequest) -> Result<ArchiveListing, WriteError> {
         self.updates_since_listing += 1;
-        if let Some(mut survey) = self.survey.take() {
+        if let Some(mut listing) = self.survey.take() {
             let is_later = update.current.is_some_and(|current| current.at > self.seen);
             if self.is_undecided && is_later {
-                return Ok(survey);
+                return Ok(listing);
             }
-            let is_due = self.updates_since_listing * PAGE >= survey.objects;
-            if !is_due && !self.is_undecided && look_at_head(&mut survey)? {
+            let is_due = self.updates_since_listing * PAGE >= listing.objects;
+            if !is_due && !self.is_undecided && look_at_head(&mut listing)? {
                 self.seen = Instant::now();
-                return Ok(survey);
+                return Ok(listing);
             }
         }
-        let mut survey = ArchiveListing::of(&self.store)?;
-        if let Some(newest) = survey.folders.last_mut() {
+        let mut listing = ArchiveListing::of(&self.store)?;
+        if let Some(newest) = listing.folders.last_mut() {
             newest.examine()?;
             if self.verifies_all { newest.check_row()? } else { newest.check_beyond_head()? }
         }
         self.seen = Instant::now();
         self.updates_since_listing = 0;
-        let said = survey.folders.last().map(|newest| newest.furthest().1);
-        let said_us =
-            said.and_then(|said| said.current_us.max(said.last().map(|last| last.time_us)));
-        self.first_seen_us.get_or_insert(said_us.unwrap_or(0));
-        Ok(survey)
+        let summary = listing.folders.last().map(|newest| newest.furthest().1);
+        let last_us = summary.and_then(PieceSummary::last).map(|last| last.time_us);
+        let current_us = summary.and_then(|summary| summary.current_us);
+        self.first_seen_us.get_or_insert(current_us.max(last_us).unwrap_or(0));
+        Ok(listing)
     }
 
     fn update_with(
         &mut self,
-        survey: ArchiveListing,
+        listing: ArchiveListing,
         update: &ArchiveUpdateRequest,
         idle_us: u64,
     ) -> Result<WriteOutcome, WriteError> {
         self.may_prune = false;
-        if let Some(why) = self.expected.as_ref().and_then(|expected| expected.why_missing(&survey))
+        if let Some(why) =
+            self.expected.as_ref().and_then(|expected| expected.why_missing(&listing))
         {
             return Err(WriteError::Missing(why));
         }
-        let held = &update.held;
-        let base = self.base_of(held)?;
-        let archived = self.archived().filter(|(copy, _)| *copy == held.copy);
-        let archived = archived.map(|(_, name)| name).or(held.archived.clone());
-        let mut file =
-            FileToArchive { held, base: &base, archived: archived.as_deref(), compared: 0 };
-        let Some(newest) = survey.folders.last() else {
-            if update.is_replaced {
-                return Ok(WriteOutcome::Undecided);
-            }
-            if self.archived.is_some() {
-                self.remarks.push(
-                    "the archive's objects were removed, so a new copy is started".to_owned(),
-                );
-            }
-            let name = FolderName::new(1, 1, base.clone(), file.database());
-            return self.begin(survey, name, update);
+        let replica_file = &update.held;
+        let base = self.base_of(replica_file)?;
+        let archived = self.archived().filter(|(copy, _)| *copy == replica_file.copy);
+        let archived = archived.map(|(_, name)| name).or(replica_file.archived.clone());
+        let mut file = FileToArchive {
+            held: replica_file,
+            base: &base,
+            archived: archived.as_deref(),
+            compared: 0,
         };
-        if let Some(ArchivedPiece { folder, piece, .. }) =
-            self.archived.as_ref().filter(|_| self.is_compared)
-        {
-            let is_there = *folder == newest.name && newest.row().binary_search(piece).is_ok();
-            file.compared = if is_there { piece.to } else { 0 };
-        }
+        let Some(newest) = listing.folders.last() else {
+            return self.start_archive(listing, &file, update);
+        };
+        file.compared = self.compared_end(newest);
         let summary = newest.furthest().1;
-        if summary.encrypted && !self.store.keys().encrypts() {
-            let why = "it is encrypted, so unencrypted data cannot be added: give its public key with \
-                --archive-recipient, or in the setting archive.recipient";
-            return Err(SourceError::Refused(why.to_owned()).into());
-        }
-        let origins = held.origin.map(|origin| origin.to_string()).zip(summary.origin.clone());
+        self.check_stays_encrypted(summary)?;
+        let origins =
+            replica_file.origin.map(|origin| origin.to_string()).zip(summary.origin.clone());
         let is_other_cluster = origins.as_ref().is_some_and(|(ours, theirs)| ours != theirs);
         let is_rolled_back = origins.is_some_and(|(ours, theirs)| ours == theirs)
             && update.rollback.zip(summary.chained()).is_some_and(|(new, last)| new.0 > last.epoch);
-        let split = survey.tie().or(newest.fault().filter(|_| newest.is_forked()));
-        let is_given_up = file.was_given_up(newest);
-        let relation =
-            if is_given_up { FileToFolderRelation::GivenUp } else { file.relation(newest)? };
+        let fork = if newest.is_forked() { newest.fault() } else { None };
+        let split = listing.tie().or(fork);
+        let relation = if file.was_given_up(newest) { GivenUp } else { file.relation(newest)? };
         let FolderName { timeline, number, .. } = newest.name;
         let database = newest.name.database.clone().unwrap_or_else(|| file.database());
+        let successor = FolderName::new(timeline, number + 1, base.clone(), database);
         // One key must open a whole folder. What is left of a lost folder says nothing about its keys.
         let has_same_keys = newest.furthest().0.is_none()
             || newest.encryption()? == FolderRecipients::To(self.store.keys().names.clone());
         match relation {
             _ if is_other_cluster || split.is_some() => {}
-            FileToFolderRelation::Continues if !has_same_keys => {
+            Continues if !has_same_keys => {
                 self.remarks
                     .push("the recipients have changed, so a new full copy begins".to_owned());
-                let name = FolderName::new(timeline, number + 1, base.clone(), database);
-                return self.begin(survey, name, update);
+                return self.begin(listing, successor, update);
             }
-            FileToFolderRelation::Continues
-                if !newest.name.is_version_1() && survey.doubt.is_none() =>
-            {
-                return self.append(survey, update, idle_us);
+            Continues if !newest.name.is_version_1() && listing.doubt.is_none() => {
+                return self.append(listing, update, idle_us);
             }
-            FileToFolderRelation::Follows if is_rolled_back => {}
-            FileToFolderRelation::Continues | FileToFolderRelation::Follows => {
-                let name = FolderName::new(timeline, number + 1, base.clone(), database);
-                return self.begin(survey, name, update);
-            }
-            FileToFolderRelation::Older
-            | FileToFolderRelation::GivenUp
-            | FileToFolderRelation::Unproved => {}
+            Follows if is_rolled_back => {}
+            Continues | Follows => return self.begin(listing, successor, update),
+            Older | GivenUp | Unproved => {}
         }
         if update.current.is_none_or(|current| current.at <= self.seen) {
-            self.survey = Some(survey);
+            self.survey = Some(listing);
             return Ok(WriteOutcome::Undecided);
         }
         if !is_rolled_back && !self.takes_over {
             let why = split.unwrap_or_else(|| why_not(newest, relation, is_other_cluster));
-            if !self.is_related(&survey, &file, update)? {
-                let cluster =
-                    summary.cluster.as_deref().map(packmaster_core::admin::shell::printable);
-                let of = cluster.map(|name| format!(", that of the cluster {name}"));
-                let why = format!("the archive holds another database{}", of.unwrap_or_default());
-                return Err(WriteError::OtherDatabase(why));
+            if !self.is_related(&listing, &file, update)? {
+                return Err(other_database_error(summary));
             }
             if !update.rebase {
                 return Err(WriteError::NeedsRebase(why));
             }
         }
         let name = FolderName::new(timeline + 1, number + 1, base.clone(), file.database());
-        let written = self.begin(survey, name, update)?;
+        let written = self.begin(listing, name, update)?;
         self.remarks.push(format!("the source was rolled back: timeline {} begins", timeline + 1));
         Ok(written)
     }
 
-    fn base_of(&mut self, held: &ReplicaFile) -> Result<BaseIdentity, ReplicaError> {
+    fn start_archive(
+        &mut self,
+        listing: ArchiveListing,
+        file: &FileToArchive<'_>,
+        update: &ArchiveUpdateRequest,
+    ) -> Result<WriteOutcome, WriteError> {
+        if update.is_replaced {
+            return Ok(WriteOutcome::Undecided);
+        }
+        if self.archived.is_some() {
+            let remark = "the archive's objects were removed, so a new copy is started";
+            self.remarks.push(remark.to_owned());
+        }
+        self.begin(listing, FolderName::new(1, 1, file.base.clone(), file.database()), update)
+    }
+
+    /// The offset up to which an earlier update has compared the present file with `newest`.
+    fn compared_end(&self, newest: &Folder) -> u64 {
+        let Some(ArchivedPiece { folder, piece, .. }) = &self.archived else { return 0 };
+        let is_there = *folder == newest.name && newest.row().binary_search(piece).is_ok();
+        if self.is_compared && is_there { piece.to } else { 0 }
+    }
+
+    fn check_stays_encrypted(&self, summary: &PieceSummary) -> Result<()> {
+        if summary.encrypted && !self.store.keys().encrypts() {
+            let why = "it is encrypted, so unencrypted data cannot be added: give its public key with \
+                       --archive-recipient, or in the setting archive.recipient";
+            return Err(SourceError::Refused(why.to_owned()));
+        }
+        Ok(())
+    }
+
+    fn base_of(&mut self, replica_file: &ReplicaFile) -> Result<BaseIdentity, ReplicaError> {
         match &self.base {
-            Some((file, base)) if Arc::ptr_eq(file, &held.file) => Ok(base.clone()),
+            Some((file, base)) if Arc::ptr_eq(file, &replica_file.file) => Ok(base.clone()),
             _ => {
                 self.is_compared = false;
-                Ok(self.base.insert((held.file.clone(), relation::base(&held.file)?)).1.clone())
+                Ok(self
+                    .base
+                    .insert((replica_file.file.clone(), relation::base(&replica_file.file)?))
+                    .1
+                    .clone())
             }
         }
     }
@@ -411,27 +418,26 @@ impl Writer {
     /// archive is empty or does not show which database it holds.
     fn is_related(
         &self,
-        survey: &ArchiveListing,
+        listing: &ArchiveListing,
         file: &FileToArchive<'_>,
         update: &ArchiveUpdateRequest,
     ) -> Result<bool, ReplicaError> {
-        let Some(newest) = survey.folders.last() else { return Ok(true) };
+        let Some(newest) = listing.folders.last() else { return Ok(true) };
         let (last_piece, summary) = newest.furthest();
         let names = update.cluster.as_ref().zip(summary.cluster.as_ref());
         let is_unknown =
-            newest.name.is_version_1() || last_piece.is_none() || survey.tie().is_some();
-        let mut folders = survey.folders.iter();
-        let was_here = self.archived.is_some()
-            || file
-                .archived
-                .is_some_and(|name| folders.any(|folder| name.starts_with(folder.name.as_str())));
+            newest.name.is_version_1() || last_piece.is_none() || listing.tie().is_some();
+        let is_listed = |name: &str| {
+            listing.folders.iter().any(|folder| name.starts_with(folder.name.as_str()))
+        };
+        let was_here = self.archived.is_some() || file.archived.is_some_and(is_listed);
         if is_unknown || names.map_or(was_here, |(ours, theirs)| ours == theirs) {
             return Ok(true);
         }
         // All databases that began empty have the same base. Clusters differ from their first transaction on.
         let mut length = [0; 8];
         file.held.file.read_at(8, &mut length)?;
-        for folder in survey.folders.iter().filter(|folder| folder.name.base == *file.base) {
+        for folder in listing.folders.iter().filter(|folder| folder.name.base == *file.base) {
             let first = folder.pieces.first().filter(|piece| piece.from == 0);
             let has_first = first.map(|piece| relation::contains(file.held, piece)).transpose()?;
             if names.is_none() || length != [0; 8] || has_first == Some(true) {
@@ -444,55 +450,50 @@ impl Writer {
     /// Continues the newest folder. If it has lost objects, everything after the first of them is written again.
     fn append(
         &mut self,
-        mut survey: ArchiveListing,
+        mut listing: ArchiveListing,
         update: &ArchiveUpdateRequest,
         idle_us: u64,
     ) -> Result<WriteOutcome, WriteError> {
         self.may_prune = true;
-        let folder = survey.folders.last_mut().expect("the file continues this folder");
+        let folder = listing.folders.last_mut().expect("the file continues this folder");
         let fault = folder.fault();
         let summary = self.summary_after(folder.summary(), folder.furthest().1, update);
         let last = folder.row().last().copied();
         let plan = upload::plan(&update.held, last, summary.clone(), self.piece_bytes, u64::MAX)?;
-        let said_us = folder.summary().current_us.unwrap_or(0);
+        let recorded_us = folder.summary().current_us.unwrap_or(0);
         let current_us = summary.current_us.unwrap_or(0);
-        let is_worth_saying = current_us > said_us.saturating_add(idle_us)
+        let is_head_outdated = current_us > recorded_us.saturating_add(idle_us)
             // The recorded time comes from a writer with a fast clock.
-            || current_us > 0 && said_us > current_us + START_GRACE_US
+            || current_us > 0 && recorded_us > current_us + START_GRACE_US
             || summary.settings != folder.summary().settings;
         let mut added = 0;
         let is_head_behind = folder.head_piece().is_some_and(|head| head.to < folder.end());
-        if !plan.pieces.is_empty() || fault.is_some() || is_head_behind || is_worth_saying {
+        if !plan.pieces.is_empty() || fault.is_some() || is_head_behind || is_head_outdated {
             // From the second object on, a folder without a head counts as damaged.
             let is_single = folder.head().is_none() && fault.is_none() && !plan.pieces.is_empty();
-            if let Some(last) = last.filter(|_| is_single) {
+            if is_single && let Some(last) = last {
                 self.put_head(folder, &last, folder.summary())?;
             }
             added = self.upload(folder, update, &plan.pieces)?;
-            let (last, summary) = plan
-                .pieces
-                .last()
-                .cloned()
-                .or(last.map(|last| (last, summary)))
-                .expect("a file is not empty");
+            let newest = plan.pieces.last().cloned().or(last.map(|last| (last, summary)));
+            let (last, summary) = newest.expect("a file is not empty");
             let head = self.put_head(folder, &last, &summary)?;
             let pieces: Vec<_> = plan.pieces.iter().map(|(piece, _)| *piece).collect();
             folder.extend(&pieces, summary, Some(head));
         }
         self.remarks
             .extend(fault.map(|fault| format!("{fault}; it was written again from the replica")));
-        self.finish(survey, update, None)?;
+        self.finish(listing, update, None)?;
         Ok(WriteOutcome::Added(added))
     }
 
-    /// Writes the whole file into a new folder.
     fn begin(
         &mut self,
-        mut survey: ArchiveListing,
+        mut listing: ArchiveListing,
         name: FolderName,
         update: &ArchiveUpdateRequest,
     ) -> Result<WriteOutcome, WriteError> {
-        let before = survey.folders.last();
+        let before = listing.folders.last();
         // An empty place proves nothing: another database's archive may be mounted there later.
         self.may_prune = before.is_some();
         let is_rollback = before.is_some_and(|before| before.name.timeline != name.timeline);
@@ -501,18 +502,12 @@ impl Writer {
         let summary = self.summary_after(&PieceSummary::default(), &inherited, update);
         let last_us = earlier.last().map_or(0, |last| last.time_us);
         let plan = upload::plan(&update.held, None, summary, self.piece_bytes, last_us)?;
-        let begun = survey.unfinished.iter().position(|folder| folder.name == name);
-        let mut folder = match begun {
-            Some(nth) => survey.unfinished.remove(nth),
-            None => Folder::new(&self.store, name),
-        };
+        let mut folder = listing.take_unfinished_or_new(&self.store, name);
         // An interrupted upload may have used other keys.
         if self.store.keys().encrypts() {
             let names = &self.store.keys().names;
-            let store = &*self.store;
-            let name = folder.name.clone();
             folder.pieces.retain(|piece| {
-                object::get_summary(store, &name, piece)
+                object::get_summary(&*self.store, &folder.name, piece)
                     .is_ok_and(|summary| summary.recipients == *names)
             });
         }
@@ -522,26 +517,25 @@ impl Writer {
         let mut objects = 0;
         self.store.list(Some(folder.name.as_str()), &mut |_, _| objects += 1)?;
         let head = (objects > 1).then(|| self.put_head(&folder, &last, &summary)).transpose()?;
-        let since_us = plan.later_us.or(summary.current_us).filter(|_| is_rollback);
-        if let Some((from, to)) = earlier
-            .last()
-            .zip(summary.first)
-            .filter(|(from, to)| !is_rollback && to.seq > from.seq + 1)
+        let since_us = if is_rollback { plan.later_us.or(summary.current_us) } else { None };
+        if !is_rollback
+            && let Some((from, to)) = earlier.last().zip(summary.first)
+            && to.seq > from.seq + 1
         {
             let from = words::point(from);
             let to = words::point(to);
-            self.remarks.push(format!(
-                "it lacks the states between {from} and {to}, which a pack has removed"
-            ));
+            let gap =
+                format!("it lacks the states between {from} and {to}, which a pack has removed");
+            self.remarks.push(gap);
         }
         let pieces: Vec<_> = plan.pieces.iter().map(|(piece, _)| *piece).collect();
         folder.extend(&pieces, summary, head);
-        survey.folders.push(folder);
-        let is_doubtful = survey.doubt.take().is_some();
-        if let [.., before, _] = &mut survey.folders[..] {
+        listing.folders.push(folder);
+        let is_doubtful = listing.doubt.take().is_some();
+        if let [.., before, _] = &mut listing.folders[..] {
             before.lists_next &= !is_doubtful;
         }
-        self.finish(survey, update, since_us)?;
+        self.finish(listing, update, since_us)?;
         // The next update looks for a rival folder.
         self.survey = None;
         Ok(WriteOutcome::Added(added))
@@ -598,11 +592,11 @@ impl Writer {
     /// noticed.
     fn finish(
         &mut self,
-        mut survey: ArchiveListing,
+        mut listing: ArchiveListing,
         update: &ArchiveUpdateRequest,
         since_us: Option<u64>,
     ) -> Result<()> {
-        if let [.., before, newest] = &mut survey.folders[..]
+        if let [.., before, newest] = &mut listing.folders[..]
             && !before.lists_next
         {
             let next = NextFolder { folder: newest.name.to_string(), since_us };
@@ -610,27 +604,23 @@ impl Writer {
             object::put(&*self.store, &before.name, NEXT, object)?;
             before.lists_next = true;
         }
-        let newest = survey.folders.last().expect("a folder was written");
-        let last = *newest.row().last().expect("a file is not empty");
-        self.archived = Some(ArchivedPiece {
-            copy: update.held.copy,
-            folder: newest.name.clone(),
-            piece: last,
-        });
+        let newest = listing.folders.last().expect("a folder was written");
+        let piece = *newest.row().last().expect("a file is not empty");
+        let folder = newest.name.clone();
+        self.archived = Some(ArchivedPiece { copy: update.held.copy, folder, piece });
         self.is_compared = true;
         self.may_prune = true;
-        self.survey = Some(survey);
+        self.survey = Some(listing);
         Ok(())
     }
 }
 
 /// Brings the survey of a large archive up to date without a listing. Returns false if a listing is needed.
-fn look_at_head(survey: &mut ArchiveListing) -> Result<bool> {
-    let Some(folder) = survey.folders.last_mut() else { return Ok(false) };
-    let (Ok(head), Err(object::ObjectError::Missing)) = (folder.read_head()?, folder.read_next()?)
-    else {
-        return Ok(false);
-    };
+fn look_at_head(listing: &mut ArchiveListing) -> Result<bool> {
+    let Some(folder) = listing.folders.last_mut() else { return Ok(false) };
+    let head = folder.read_head()?;
+    let Err(object::ObjectError::Missing) = folder.read_next()? else { return Ok(false) };
+    let Ok(head) = head else { return Ok(false) };
     match Piece::parse(&head.piece) {
         Some(piece) if folder.row().last() == Some(&piece) => Ok(true),
         // Another writer has appended. The chain in its head covers the pieces in between.
@@ -645,17 +635,19 @@ fn look_at_head(survey: &mut ArchiveListing) -> Result<bool> {
     }
 }
 
+fn other_database_error(summary: &PieceSummary) -> WriteError {
+    let cluster = summary.cluster.as_deref().map(packmaster_core::admin::shell::printable);
+    let owner = cluster.map(|name| format!(", that of the cluster {name}")).unwrap_or_default();
+    WriteError::OtherDatabase(format!("the archive holds another database{owner}"))
+}
+
 fn why_not(newest: &Folder, relation: FileToFolderRelation, is_other_cluster: bool) -> String {
     let last = newest.furthest().1.last().map(words::point);
     let end = last.map(|last| format!(", which ends with {last}")).unwrap_or_default();
     match relation {
         _ if is_other_cluster => format!("another cluster has written the archive{end}"),
-        FileToFolderRelation::Older => {
-            format!("the replica is an older copy than the archive{end}")
-        }
-        FileToFolderRelation::GivenUp => {
-            "the replica has commits that a rollback has discarded".to_owned()
-        }
+        Older => format!("the replica is an older copy than the archive{end}"),
+        GivenUp => "the replica has commits that a rollback has discarded".to_owned(),
         _ => format!("cannot verify that the replica continues the archive{end}"),
     }
 }
