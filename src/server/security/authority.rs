@@ -19,7 +19,7 @@ use super::identity::{authority_uri, check_name, cluster_of_authority};
 use super::lists::LISTS;
 use super::pem::certificates;
 use super::revoke::ISSUED;
-use super::{Identity, PemFilePaths, Role, SecurityError};
+use super::{Identity, PemFilePaths, Result, Role, SecurityError};
 
 pub const DAY: Duration = Duration::from_secs(86_400);
 /// The validity of a CA, which lives about as long as its cluster.
@@ -33,7 +33,6 @@ pub struct Authority {
     pub(super) issuer: Issuer<'static, KeyPair>,
 }
 
-/// A new certificate.
 pub struct NewCertificate {
     pub identity: Identity,
     /// The directory with ca.pem, cert.pem and key.pem.
@@ -42,17 +41,13 @@ pub struct NewCertificate {
 
 impl Authority {
     /// Creates a CA. Never replaces an existing one, since its certificates would become worthless.
-    pub fn create(directory: &Path, cluster: &str) -> Result<(), SecurityError> {
+    pub fn create(directory: &Path, cluster: &str) -> Result<()> {
         Authority::create_after(directory, cluster, 0)
     }
 
     /// Like `create`, but the validity begins after `earlier_s` (seconds since 1970), whatever the clock says. Nodes
     /// recognize the newer of two CAs by that time.
-    pub(crate) fn create_after(
-        directory: &Path,
-        cluster: &str,
-        earlier_s: u64,
-    ) -> Result<(), SecurityError> {
+    pub(crate) fn create_after(directory: &Path, cluster: &str, earlier_s: u64) -> Result<()> {
         check_name("a cluster", cluster)?;
         let key = new_key()?;
         // The name gets a random part, since CAs with the same name are confused when certificates are checked.
@@ -69,16 +64,14 @@ impl Authority {
         let certificate = params.self_signed(&key)?;
         make_directory(directory)?;
         if directory.join("ca.key").exists() {
-            return Err(SecurityError::invalid(
-                directory,
-                "a CA already exists: use it, or choose another --dir",
-            ));
+            let why = "a CA already exists: use it, or choose another --dir";
+            return Err(SecurityError::invalid(directory, why));
         }
         write_new(&directory.join("ca.key"), &key.serialize_pem(), 0o600)?;
         write_new(&directory.join("ca.pem"), &certificate.pem(), 0o644)
     }
 
-    pub fn open(directory: &Path) -> Result<Authority, SecurityError> {
+    pub fn open(directory: &Path) -> Result<Authority> {
         let cert = directory.join("ca.pem");
         let key = directory.join("ca.key");
         let read = |path: &Path| {
@@ -107,12 +100,7 @@ impl Authority {
     }
 
     /// Issues a certificate with a new key, replacing any existing certificate of this owner.
-    pub fn certify(
-        &self,
-        role: Role,
-        name: &str,
-        validity: Duration,
-    ) -> Result<NewCertificate, SecurityError> {
+    pub fn certify(&self, role: Role, name: &str, validity: Duration) -> Result<NewCertificate> {
         self.certify_at(role, name, &[], validity)
     }
 
@@ -123,7 +111,7 @@ impl Authority {
         name: &str,
         hosts: &[String],
         validity: Duration,
-    ) -> Result<NewCertificate, SecurityError> {
+    ) -> Result<NewCertificate> {
         let identity = Identity { cluster: self.cluster.clone(), role, name: name.to_owned() };
         let key = new_key()?;
         let pem = self.sign(&identity, &key, hosts, params(name, validity))?;
@@ -141,14 +129,12 @@ impl Authority {
         key: &impl PublicKeyData,
         hosts: &[String],
         mut params: CertificateParams,
-    ) -> Result<String, SecurityError> {
+    ) -> Result<String> {
         let role = identity.role;
         let name = &identity.name;
         check_name("a cluster", &self.cluster)?;
-        check_name(
-            if role == Role::Node { "a member" } else { "an administrator or client" },
-            name,
-        )?;
+        let owner = if role == Role::Node { "a member" } else { "an administrator or client" };
+        check_name(owner, name)?;
 
         params.subject_alt_names = vec![uri(&identity.uri())?];
         for name in hosts {
@@ -203,11 +189,11 @@ pub(super) fn params(common_name: &str, validity: Duration) -> CertificateParams
     params
 }
 
-fn uri(text: &str) -> Result<SanType, SecurityError> {
+fn uri(text: &str) -> Result<SanType> {
     Ok(SanType::URI(Ia5String::try_from(text)?))
 }
 
-fn host(text: &str) -> Result<SanType, SecurityError> {
+fn host(text: &str) -> Result<SanType> {
     match ServerName::try_from(text) {
         Ok(ServerName::IpAddress(address)) => Ok(SanType::IpAddress(address.into())),
         Ok(_) => Ok(SanType::DnsName(Ia5String::try_from(text)?)),
@@ -217,16 +203,16 @@ fn host(text: &str) -> Result<SanType, SecurityError> {
     }
 }
 
-pub(super) fn make_directory(path: &Path) -> Result<(), SecurityError> {
+pub(super) fn make_directory(path: &Path) -> Result<()> {
     let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
     made.map_err(|source| SecurityError::Write { path: path.to_owned(), source })
 }
 
-fn write_new(path: &Path, text: &str, mode: u32) -> Result<(), SecurityError> {
+fn write_new(path: &Path, text: &str, mode: u32) -> Result<()> {
     write(OpenOptions::new().write(true).create_new(true).mode(mode), path, text)
 }
 
-fn write(options: &OpenOptions, path: &Path, text: &str) -> Result<(), SecurityError> {
+fn write(options: &OpenOptions, path: &Path, text: &str) -> Result<()> {
     let written = options.open(path).and_then(|mut file: File| {
         file.write_all(text.as_bytes())?;
         file.sync_all()
@@ -234,7 +220,7 @@ fn write(options: &OpenOptions, path: &Path, text: &str) -> Result<(), SecurityE
     written.map_err(|source| SecurityError::Write { path: path.to_owned(), source })
 }
 
-pub(crate) fn replace(path: &Path, text: &str, mode: u32) -> Result<(), SecurityError> {
+pub(crate) fn replace(path: &Path, text: &str, mode: u32) -> Result<()> {
     let new = path.with_extension("new");
     // An earlier attempt may have left the temporary file behind.
     let _ = fs::remove_file(&new);
@@ -245,8 +231,7 @@ pub(crate) fn replace(path: &Path, text: &str, mode: u32) -> Result<(), Security
 }
 
 fn sync_parent(path: &Path) -> std::io::Result<()> {
-    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-    match File::open(parent.unwrap_or(Path::new(".")))?.sync_all() {
+    match File::open(crate::disk::private::parent(path))?.sync_all() {
         // Some network file systems cannot sync a directory.
         Err(error) if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Unsupported) => {
             Ok(())

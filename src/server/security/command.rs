@@ -9,7 +9,9 @@ use time::OffsetDateTime;
 
 use super::lists::LISTS;
 use super::revoke::{CertificateSubject, is_kept_by_node, made, serials_of};
-use super::{Authority, DAY, NewCertificate, PemFilePaths, Role, SecurityError, certificate_of};
+use super::{
+    Authority, DAY, NewCertificate, PemFilePaths, Result, Role, SecurityError, certificate_of,
+};
 use crate::system::fail;
 use crate::terminal::EscapingWriter;
 
@@ -135,7 +137,7 @@ fn option(dir: &Path) -> String {
     }
 }
 
-fn init(dir: &Path, cluster: &str) -> Result<String, SecurityError> {
+fn init(dir: &Path, cluster: &str) -> Result<String> {
     Authority::create(dir, cluster)?;
     let name = dir.display();
     let option = option(dir);
@@ -146,49 +148,40 @@ fn init(dir: &Path, cluster: &str) -> Result<String, SecurityError> {
     ))
 }
 
-fn certify(
-    dir: &Path,
-    role: Role,
-    name: &str,
-    hosts: &[String],
-    days: u32,
-) -> Result<String, SecurityError> {
+fn certify(dir: &Path, role: Role, name: &str, hosts: &[String], days: u32) -> Result<String> {
     let is_first = !certificate_of(dir, role, name).cert.exists();
     let made = Authority::open(dir)?.certify_at(role, name, hosts, DAY * days)?;
-    Ok(told(&made, days, is_first))
+    Ok(describe_new_certificate(&made, days, is_first))
 }
 
-fn told(
-    NewCertificate { identity, directory }: &NewCertificate,
-    days: u32,
-    is_first: bool,
-) -> String {
-    let shown = quoted(&directory.to_string_lossy());
+fn describe_new_certificate(new: &NewCertificate, days: u32, is_first: bool) -> String {
+    let NewCertificate { identity, directory } = new;
+    let path = quoted(&directory.to_string_lossy());
     let name = &identity.name;
     let next = match identity.role {
         Role::Node if is_first => {
             format!(
-                "Copy it to the host of {name}, and give it to the node's user:\n  scp -r {shown}/. \
+                "Copy it to the host of {name}, and give it to the node's user:\n  scp -r {path}/. \
                  root@HOST:/etc/packmaster/tls\n  ssh root@HOST chown -R packmaster: /etc/packmaster/tls"
             )
         }
         Role::Node => format!(
-            "Copy the files to the host of {name}, which uses them within seconds: scp {shown}/* \
+            "Copy the files to the host of {name}, which uses them within seconds: scp {path}/* \
              HOST:/etc/packmaster/tls/"
         ),
         Role::Proxy => {
-            format!("Copy it to the host of the proxy, and start the proxy with --tls {shown}")
+            format!("Copy it to the host of the proxy, and start the proxy with --tls {path}")
         }
         Role::Client => {
             "Copy it to the host of the application. guides/security.md shows how Python uses it."
                 .to_owned()
         }
-        _ => format!("To use it: export PACKMASTER_TLS={shown}"),
+        _ => format!("To use it: export PACKMASTER_TLS={path}"),
     };
     format!("{} has the certificate of {identity}, for {days} days.\n{next}", directory.display())
 }
 
-fn renew(dir: &Path, of: &str, days: Option<u32>) -> Result<String, SecurityError> {
+fn renew(dir: &Path, of: &str, days: Option<u32>) -> Result<String> {
     let authority = Authority::open(dir)?;
     let owner = CertificateSubject::find(dir, of)?;
     let identity = &owner.identity;
@@ -204,12 +197,12 @@ fn renew(dir: &Path, of: &str, days: Option<u32>) -> Result<String, SecurityErro
     let old = u32::try_from(owner.valid_s / 86_400 - 1).unwrap_or(1).clamp(1, 3650);
     let days = days.unwrap_or(old);
     let made = authority.certify_at(identity.role, &identity.name, &owner.hosts, DAY * days)?;
-    Ok(told(&made, days, false))
+    Ok(describe_new_certificate(&made, days, false))
 }
 
 /// Revokes in a CA directory that a node manages. The nodes fetch the list by themselves, and the certificate may
 /// have been issued by another node.
-fn revoke_in_node(dir: &Path, of: &str) -> Result<String, SecurityError> {
+fn revoke_in_node(dir: &Path, of: &str) -> Result<String> {
     let authority = Authority::open(dir)?;
     let serials = serials_of(dir, of);
     match CertificateSubject::find(dir, of).and_then(|owner| authority.revoke(&owner)) {
@@ -223,7 +216,7 @@ fn revoke_in_node(dir: &Path, of: &str) -> Result<String, SecurityError> {
     ))
 }
 
-fn revoke(dir: &Path, of: &str) -> Result<String, SecurityError> {
+fn revoke(dir: &Path, of: &str) -> Result<String> {
     if is_kept_by_node(dir) {
         return revoke_in_node(dir, of);
     }
@@ -245,7 +238,7 @@ fn revoke(dir: &Path, of: &str) -> Result<String, SecurityError> {
     ))
 }
 
-fn show(path: &Path) -> Result<String, SecurityError> {
+fn show(path: &Path) -> Result<String> {
     let files = PemFilePaths::of_directory(path);
     if !files.key.exists()
         && let Ok(issued) = super::issuing::CertificateFields::read(&files.cert)
@@ -265,7 +258,7 @@ fn show(path: &Path) -> Result<String, SecurityError> {
     Ok(format!("{}: {}, valid {until}", path.display(), keys.identity))
 }
 
-fn show_all(dir: &Path) -> Result<String, SecurityError> {
+fn show_all(dir: &Path) -> Result<String> {
     let all = made(dir)?;
     let lines = all.iter().map(|path| {
         show(path).unwrap_or_else(|error| format!("{}: not valid: {error}", path.display()))

@@ -46,18 +46,14 @@ pub fn certified(keys: &LoadedTlsCredentials) -> Arc<ClientConfig> {
 
 /// The client configuration for a caller whose certificate the nodes refuse. It shows none, but still checks theirs.
 pub(crate) fn anonymous(keys: &LoadedTlsCredentials) -> Result<Arc<ClientConfig>, Error> {
-    let cluster = keys.identity.cluster.clone();
-    let trust = keys.trust.clone();
-    without_certificate(Arc::new(ClusterNodeVerifier { cluster, trust, ignores_clock: false }))
+    without_certificate(Arc::new(ClusterNodeVerifier::new(&keys.identity.cluster, &keys.trust)))
 }
 
-/// Like `anonymous`, but whatever this host's clock says. It is only for reading the clock of another node.
+/// Like `anonymous_client_config`, but whatever this host's clock says. It is only for reading the clock of another
+/// node.
 pub(crate) fn for_clock(keys: &LoadedTlsCredentials) -> Result<Arc<ClientConfig>, Error> {
-    without_certificate(Arc::new(ClusterNodeVerifier {
-        cluster: keys.identity.cluster.clone(),
-        trust: keys.trust.clone(),
-        ignores_clock: true,
-    }))
+    let nodes = ClusterNodeVerifier::new(&keys.identity.cluster, &keys.trust);
+    without_certificate(Arc::new(ClusterNodeVerifier { ignores_clock: true, ..nodes }))
 }
 
 /// The client configuration for an invited caller. Accepts only `node`, certified by the CA with this fingerprint.
@@ -82,7 +78,7 @@ fn without_certificate(verifier: Arc<dyn ServerCertVerifier>) -> Result<Arc<Clie
     Ok(Arc::new(config))
 }
 
-/// Accepts only one node's certificate, from the CA with the fingerprint `authority`.
+/// Accepts only one node's certificate, from the CA with the fingerprint `ca_fingerprint`.
 #[derive(Debug)]
 struct PinnedVerifier {
     authority: Vec<u8>,
@@ -105,14 +101,10 @@ impl ServerCertVerifier for PinnedVerifier {
             .ok_or_else(|| wrong_name("it does not have the CA that the token names".to_owned()))?;
         let mut roots = RootCertStore::empty();
         roots.add(authority.clone())?;
-        let nodes = ClusterNodeVerifier {
-            cluster: self.cluster.clone(),
-            trust: TrustStore::new(roots, Vec::new())?,
-            ignores_clock: false,
-        };
+        let nodes = ClusterNodeVerifier::new(&self.cluster, &TrustStore::new(roots, Vec::new())?);
         let verified = nodes.verify_server_cert(certificate, &[], name, ocsp, now)?;
         match Identity::of(certificate) {
-            Ok(shown) if shown.name == self.node => Ok(verified),
+            Ok(identity) if identity.name == self.node => Ok(verified),
             _ => Err(wrong_name(format!("it is not {}, which issued the invitation", self.node))),
         }
     }
@@ -132,12 +124,8 @@ impl ServerCertVerifier for PinnedVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        rustls::crypto::verify_tls13_signature(
-            message,
-            certificate,
-            signature,
-            &provider().signature_verification_algorithms,
-        )
+        let algorithms = provider().signature_verification_algorithms;
+        rustls::crypto::verify_tls13_signature(message, certificate, signature, &algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

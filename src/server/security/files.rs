@@ -10,22 +10,23 @@ use packmaster_core::admin::certificate::{EXPIRES_SOON_DAYS, days_left, expiry_t
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 
 use packmaster_core::admin::shell::quoted;
+use rustls::CertificateError::{ExpiredContext, NotValidYetContext, Revoked};
+use rustls::Error::InvalidCertificate;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
+use rustls::{ClientConfig, Error, RootCertStore, ServerConfig};
 
 use super::identity::{Identity, Role, parse};
 use super::issuing::CertificateFields;
 use super::lists::{self, LISTS};
 use super::pem::{self, Expiry, certificates};
 use super::verify::{self, TrustStore};
-use super::{SecurityError, words};
+use super::{Result, SecurityError, words};
 use crate::system::wall_us;
 
 /// Comes before the remedy for an expired certificate.
 const CHECK_CLOCK: &str =
     "Check the clock of this host first: the rest applies only if it is right";
 
-/// The paths of the PEM files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PemFilePaths {
     /// The certificates of all trusted CAs.
@@ -71,7 +72,7 @@ impl PemFilePaths {
     }
 
     /// Reads and checks the files. Fails for certificates that peers would refuse too.
-    pub fn load(&self) -> Result<LoadedTlsCredentials, SecurityError> {
+    pub fn load(&self) -> Result<LoadedTlsCredentials> {
         self.load_after(None)
     }
 
@@ -80,11 +81,11 @@ impl PemFilePaths {
     pub fn load_after(
         &self,
         present: Option<&LoadedTlsCredentials>,
-    ) -> Result<LoadedTlsCredentials, SecurityError> {
+    ) -> Result<LoadedTlsCredentials> {
         let chain = pem::chain(&self.cert)?;
         let key = private_key(&self.key)?;
-        let in_cert = |why: String| SecurityError::Invalid { path: self.cert.clone(), why };
-        let identity = Identity::of(&chain[0]).map_err(|why| in_cert(why.to_string()))?;
+        let identity = Identity::of(&chain[0])
+            .map_err(|why| SecurityError::invalid(&self.cert, why.to_string()))?;
 
         let (trust, mut unused_lists) = trust(&self.ca, &chain)?;
         unused_lists.extend(lists::misplaced(self));
@@ -95,33 +96,18 @@ impl PemFilePaths {
         let mut is_revoked = false;
         match trust.check_own(&chain, is_node) {
             Ok(()) => {}
-            Err(Error::InvalidCertificate(CertificateError::Revoked)) if is_present => {
+            Err(InvalidCertificate(Revoked)) if is_present => {
                 is_revoked = true;
             }
-            Err(Error::InvalidCertificate(CertificateError::ExpiredContext { .. }))
-                if is_present => {}
+            Err(InvalidCertificate(ExpiredContext { .. })) if is_present => {}
             // An invited node or proxy must still start, to get a new certificate or to replace the CA.
-            Err(Error::InvalidCertificate(
-                CertificateError::ExpiredContext { .. }
-                | CertificateError::NotValidYetContext { .. },
-            )) if renews_itself && (is_node || identity.role == Role::Proxy) => {}
+            Err(InvalidCertificate(ExpiredContext { .. } | NotValidYetContext { .. }))
+                if renews_itself && (is_node || identity.role == Role::Proxy) => {}
             Err(error @ Error::InvalidCertRevocationList(_)) => {
                 return Err(SecurityError::invalid(&self.lists(), words::of_own(&error)));
             }
             Err(error) => {
-                let why = words::of_own(&error);
-                let ca = self.ca.display();
-                let replacement = replacement(&identity, renews_itself);
-                let remedy = match error {
-                    Error::InvalidCertificate(CertificateError::ExpiredContext { .. }) => {
-                        format!(". {CHECK_CLOCK}. {replacement}")
-                    }
-                    Error::InvalidCertificate(CertificateError::Revoked) => {
-                        format!(". {replacement}")
-                    }
-                    _ => String::new(),
-                };
-                return Err(in_cert(format!("{why} (authorities: {ca}){remedy}")));
+                return Err(self.refused_certificate_error(&error, &identity, renews_itself));
             }
         }
         let client = verify::client(&trust, &identity.cluster, chain.clone(), key.clone_key());
@@ -150,6 +136,23 @@ impl PemFilePaths {
             entry,
         })
     }
+
+    fn refused_certificate_error(
+        &self,
+        error: &Error,
+        owner: &Identity,
+        is_invited: bool,
+    ) -> SecurityError {
+        let why = words::of_own(error);
+        let replacement = replacement(owner, is_invited);
+        let remedy = match error {
+            InvalidCertificate(ExpiredContext { .. }) => format!(". {CHECK_CLOCK}. {replacement}"),
+            InvalidCertificate(Revoked) => format!(". {replacement}"),
+            _ => String::new(),
+        };
+        let ca = self.ca.display();
+        SecurityError::invalid(&self.cert, format!("{why} (authorities: {ca}){remedy}"))
+    }
 }
 
 impl LoadedTlsCredentials {
@@ -162,7 +165,6 @@ impl LoadedTlsCredentials {
         CertificateFields::of(&self.certificate).is_ok_and(|issued| issued.renews_itself)
     }
 
-    /// A sentence that says how the owner gets a new certificate.
     pub(crate) fn replacement(&self) -> String {
         replacement(&self.identity, self.renews_itself())
     }
@@ -208,10 +210,7 @@ pub fn days_until(expires: i64) -> i64 {
 
 /// Loads the CAs in this file, with the revocation lists beside it. Also returns a sentence for each list that is not
 /// used. `chain` is this side's own certificate chain.
-pub fn trust(
-    ca: &Path,
-    chain: &[CertificateDer<'static>],
-) -> Result<(TrustStore, Vec<String>), SecurityError> {
+pub fn trust(ca: &Path, chain: &[CertificateDer<'static>]) -> Result<(TrustStore, Vec<String>)> {
     let mut roots = RootCertStore::empty();
     let authorities = certificates(ca)?;
     for authority in &authorities {
@@ -226,13 +225,14 @@ pub fn trust(
     Ok((trust, lists.unused))
 }
 
-pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, SecurityError> {
+pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>> {
     refuse_exposed(path)?;
     forbid_core_dumps();
-    let keys = pem::blocks(path).map_err(|error| {
-        if matches!(error, SecurityError::Invalid { .. }) { no_key(path) } else { error }
-    });
-    keys?.into_iter().next().ok_or_else(|| no_key(path))
+    match pem::blocks(path) {
+        Ok(keys) => keys.into_iter().next().ok_or_else(|| no_key(path)),
+        Err(SecurityError::Invalid { .. }) => Err(no_key(path)),
+        Err(error) => Err(error),
+    }
 }
 
 /// The error for an invalid key file. It replaces the parser's error, which may quote the file.
@@ -248,7 +248,7 @@ pub fn forbid_core_dumps() {
 }
 
 /// As in PostgreSQL, refuses a key that anyone but its owner can read. If root owns it, a group may read it as well.
-pub fn refuse_exposed(key: &Path) -> Result<(), SecurityError> {
+pub fn refuse_exposed(key: &Path) -> Result<()> {
     let read = fs::metadata(key)
         .map_err(|error| SecurityError::Read { path: key.to_owned(), why: error.to_string() })?;
     let of_root = read.uid() == 0 && !rustix::process::getuid().is_root();

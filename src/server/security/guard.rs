@@ -20,7 +20,6 @@ const TLS_BEGINS_WITH: u8 = 0x16;
 /// The reply to a TLS client that signals that this side does not use TLS.
 const NOT_TLS: [u8; 8] = [0; 8];
 
-/// How a node protects its connections.
 #[derive(Clone, Default)]
 pub enum TransportSecurity {
     /// Without TLS.
@@ -72,12 +71,8 @@ impl TransportSecurity {
 
     /// The same certificate, but connections without TLS are accepted as well.
     pub(crate) fn lenient(&self) -> TransportSecurity {
-        match self {
-            TransportSecurity::Plain => TransportSecurity::Plain,
-            TransportSecurity::Tls { keys, .. } => {
-                TransportSecurity::Tls { keys: keys.clone(), also_plain: true }
-            }
-        }
+        let Self::Tls { keys, .. } = self else { return Self::Plain };
+        Self::Tls { keys: keys.clone(), also_plain: true }
     }
 
     pub fn uses_tls(&self) -> bool {
@@ -106,10 +101,8 @@ impl TransportSecurity {
                 let is_entry = asks_for_entry && keys.has_entry.load(Ordering::Relaxed);
                 let keys = keys.get();
                 let config = if is_entry { &keys.entry } else { &keys.server };
-                let accepted = begun
-                    .into_stream(config.clone().expect("a node's keys are for both sides"))
-                    .await;
-                let accepted = accepted.map_err(HandshakeError::of)?;
+                let config = config.clone().expect("a node's keys are for both sides");
+                let accepted = begun.into_stream(config).await.map_err(HandshakeError::of)?;
                 Ok(MaybeTlsStream::Tls(Box::new(accepted.into())))
             }
             _ => Ok(MaybeTlsStream::Plain(stream)),
@@ -130,12 +123,11 @@ impl TransportSecurity {
         Ok(MaybeTlsStream::Tls(Box::new(connector.connect(any_name(), stream).await?.into())))
     }
 
-    /// Returns the reason when an open connection must end because of the certificate that the other side has `shown`
-    /// (see `in_use`).
-    pub async fn until_refused(&self, shown: &PeerCertificate, is_member: bool) -> String {
+    /// Returns the reason when an open connection must end because of the certificate of the other side (see `in_use`).
+    pub async fn until_refused(&self, peer: &PeerCertificate, is_member: bool) -> String {
         match self {
-            TransportSecurity::Tls { keys, .. } if !shown.0.is_empty() => {
-                keys.until_refused(&shown.0, is_member).await
+            TransportSecurity::Tls { keys, .. } if !peer.0.is_empty() => {
+                keys.until_refused(&peer.0, is_member).await
             }
             _ => std::future::pending().await,
         }
@@ -146,7 +138,6 @@ impl TransportSecurity {
 pub struct PeerCertificate(pub(super) Vec<CertificateDer<'static>>);
 
 impl PeerCertificate {
-    /// The other side's own certificate, without the intermediate ones.
     pub(crate) fn own(&self) -> Option<&CertificateDer<'static>> {
         self.0.first()
     }
@@ -157,7 +148,6 @@ pub fn any_name() -> ServerName<'static> {
     ServerName::try_from("node").expect("it is a valid name")
 }
 
-/// A connection with or without TLS.
 pub enum MaybeTlsStream {
     Plain(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
@@ -179,9 +169,8 @@ impl MaybeTlsStream {
     pub fn identity(&self) -> Result<Option<Identity>, SecurityError> {
         let MaybeTlsStream::Tls(stream) = self else { return Ok(None) };
         let (_, connection) = stream.get_ref();
-        let shown = connection.peer_certificates().and_then(|chain| chain.first());
-        let shown = shown.ok_or(SecurityError::NoCertificateShown)?;
-        Identity::of(shown).map(Some)
+        let leaf = connection.peer_certificates().and_then(|chain| chain.first());
+        Identity::of(leaf.ok_or(SecurityError::NoCertificateShown)?).map(Some)
     }
 
     /// Splits into the TCP stream and TLS state for reading. Data that is already decrypted is appended to `begun`.

@@ -8,7 +8,7 @@ use rustls::pki_types::CertificateDer;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::X509Certificate;
 
-use super::SecurityError;
+use super::{Result, SecurityError};
 
 const SCHEME: &str = "spiffe://";
 
@@ -60,7 +60,6 @@ impl Role {
     }
 }
 
-/// The cluster, role and name in a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     pub cluster: String,
@@ -82,14 +81,13 @@ impl Identity {
     pub(super) fn of_uri(uri: &str) -> Option<Identity> {
         let mut parts = uri.strip_prefix(SCHEME)?.split('/');
         let cluster = parts.next()?;
-        let role = parts.next()?;
+        let role = Role::of(parts.next()?)?;
         let name = parts.next()?;
-        let role = Role::of(role)?;
         let whole = parts.next().is_none() && is_name(cluster) && is_name(name);
         whole.then(|| Identity { cluster: cluster.to_owned(), role, name: name.to_owned() })
     }
 
-    pub fn of(certificate: &CertificateDer<'_>) -> Result<Identity, SecurityError> {
+    pub fn of(certificate: &CertificateDer<'_>) -> Result<Identity> {
         let uri = spiffe_uri(&parse(certificate)?)?;
         Identity::of_uri(&uri).ok_or_else(|| {
             SecurityError::Name(format!(
@@ -107,7 +105,7 @@ fn is_name(text: &str) -> bool {
 }
 
 /// Checks that a name can be used in a certificate. `what` is named in the error.
-pub fn check_name(what: &str, name: &str) -> Result<(), SecurityError> {
+pub fn check_name(what: &str, name: &str) -> Result<()> {
     if is_name(name) {
         Ok(())
     } else {
@@ -118,7 +116,7 @@ pub fn check_name(what: &str, name: &str) -> Result<(), SecurityError> {
 }
 
 /// The cluster of a CA, whose certificate names `spiffe://CLUSTER`.
-pub fn cluster_of_authority(certificate: &CertificateDer<'_>) -> Result<String, SecurityError> {
+pub fn cluster_of_authority(certificate: &CertificateDer<'_>) -> Result<String> {
     let uri = spiffe_uri(&parse(certificate)?)?;
     let cluster = uri.strip_prefix(SCHEME).filter(|cluster| !cluster.contains('/'));
     cluster.map(str::to_owned).ok_or_else(|| {
@@ -126,17 +124,20 @@ pub fn cluster_of_authority(certificate: &CertificateDer<'_>) -> Result<String, 
     })
 }
 
-/// The URI in a CA's certificate.
 pub fn authority_uri(cluster: &str) -> String {
     format!("{SCHEME}{cluster}")
 }
 
+/// The earliest end of validity in a chain, in seconds since 1970.
+pub fn earliest_expiry_s(chain: &[CertificateDer<'_>]) -> Option<u64> {
+    chain.iter().filter_map(|certificate| u64::try_from(expires(certificate).ok()?).ok()).min()
+}
+
 /// The end of a certificate's validity, in seconds since 1970.
-pub fn expires(certificate: &CertificateDer<'_>) -> Result<i64, SecurityError> {
+pub fn expires(certificate: &CertificateDer<'_>) -> Result<i64> {
     Ok(parse(certificate)?.validity().not_after.timestamp())
 }
 
-/// The host names and addresses among the subject alternative names.
 pub fn hosts(certificate: &X509Certificate<'_>) -> Vec<String> {
     let Ok(Some(names)) = certificate.subject_alternative_name() else { return Vec::new() };
     let host = |name: &GeneralName<'_>| match *name {
@@ -151,15 +152,13 @@ pub fn hosts(certificate: &X509Certificate<'_>) -> Vec<String> {
     names.value.general_names.iter().filter_map(host).collect()
 }
 
-pub fn parse<'a>(
-    certificate: &'a CertificateDer<'_>,
-) -> Result<X509Certificate<'a>, SecurityError> {
+pub fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>> {
     let parsed = x509_parser::parse_x509_certificate(certificate);
     let invalid = |why| SecurityError::Name(format!("the certificate cannot be read: {why}"));
     parsed.map(|(_, parsed)| parsed).map_err(invalid)
 }
 
-fn spiffe_uri(certificate: &X509Certificate<'_>) -> Result<String, SecurityError> {
+fn spiffe_uri(certificate: &X509Certificate<'_>) -> Result<String> {
     let names = certificate.subject_alternative_name();
     let names = names.map_err(|why| SecurityError::Name(format!("the certificate: {why}")))?;
     let names = names.map_or(&[][..], |names| &names.value.general_names);

@@ -16,8 +16,8 @@ use rustls::Error;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use tokio::time::sleep;
 
-use super::identity::{Identity, expires};
-use super::{LoadedTlsCredentials, PemFilePaths, SecurityError, words};
+use super::identity::{Identity, earliest_expiry_s};
+use super::{LoadedTlsCredentials, PemFilePaths, Result, SecurityError, words};
 
 /// How often an open connection is checked. This plus the time in which changed files are noticed must be less than the
 /// minute that deploy/guides/security.md promises.
@@ -53,12 +53,11 @@ impl CertFilesStamp {
 }
 
 impl ReloadableTlsCredentials {
-    pub fn open(files: PemFilePaths) -> Result<ReloadableTlsCredentials, SecurityError> {
+    pub fn open(files: PemFilePaths) -> Result<ReloadableTlsCredentials> {
         let keys = RwLock::new(Arc::new(files.load()?));
         Ok(ReloadableTlsCredentials { files, keys, has_entry: AtomicBool::new(false) })
     }
 
-    /// Makes the peer port accept handshakes for the enrolment endpoint.
     pub(crate) fn open_entry(&self) {
         self.has_entry.store(true, Ordering::Relaxed);
     }
@@ -72,7 +71,7 @@ impl ReloadableTlsCredentials {
     }
 
     /// Reads the files again. After an error the present keys stay in use.
-    pub fn reload(&self) -> Result<Arc<LoadedTlsCredentials>, SecurityError> {
+    pub fn reload(&self) -> Result<Arc<LoadedTlsCredentials>> {
         let present = self.get();
         let new = Arc::new(self.files.load_after(Some(&present))?);
         if new.identity != present.identity {
@@ -86,9 +85,9 @@ impl ReloadableTlsCredentials {
         Ok(new)
     }
 
-    /// Returns the reason when an open connection must end. `shown` is the certificate of the other side, followed by
+    /// Returns the reason when an open connection must end. `chain` is the certificate of the other side, followed by
     /// intermediate ones.
-    pub async fn until_refused(&self, shown: &[CertificateDer<'_>], is_member: bool) -> String {
+    pub async fn until_refused(&self, chain: &[CertificateDer<'_>], is_member: bool) -> String {
         let mut checked_by = None;
         loop {
             sleep(CHECK_EVERY).await;
@@ -97,8 +96,8 @@ impl ReloadableTlsCredentials {
             if is_member && checked_by.as_ref().is_some_and(|by| Arc::ptr_eq(by, &keys)) {
                 continue;
             }
-            if let Err(error) = check(&keys, shown, is_member, UnixTime::now()) {
-                let whose = shown.first().and_then(|certificate| Identity::of(certificate).ok());
+            if let Err(error) = check(&keys, chain, is_member, UnixTime::now()) {
+                let whose = chain.first().and_then(|certificate| Identity::of(certificate).ok());
                 let whose = whose.map(|identity| format!("{identity}: ")).unwrap_or_default();
                 return whose + &words::of_tls(&error);
             }
@@ -109,19 +108,17 @@ impl ReloadableTlsCredentials {
 
 fn check(
     keys: &LoadedTlsCredentials,
-    shown: &[CertificateDer<'_>],
+    chain: &[CertificateDer<'_>],
     is_member: bool,
     now: UnixTime,
 ) -> Result<(), Error> {
-    let ends =
-        shown.iter().filter_map(|certificate| u64::try_from(expires(certificate).ok()?).ok()).min();
-    let as_of = match ends {
+    let as_of = match earliest_expiry_s(chain) {
         Some(end) if is_member && end < now.as_secs() => {
             UnixTime::since_unix_epoch(Duration::from_secs(end))
         }
         _ => now,
     };
-    keys.trust.check(shown, as_of)
+    keys.trust.check(chain, as_of)
 }
 
 #[cfg(test)]

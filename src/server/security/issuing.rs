@@ -18,9 +18,10 @@ use super::files::{days_until, no_key, private_key};
 pub(crate) use super::identity::check_name;
 use super::identity::{hosts, parse};
 use super::revoke::{ISSUED, NAMES};
-use super::{Identity, LoadedTlsCredentials, PemFilePaths, Role, SecurityError, pem, words};
+use super::{
+    Identity, LoadedTlsCredentials, PemFilePaths, Result, Role, SecurityError, pem, words,
+};
 
-/// How long a certificate lasts.
 const VALID_DAYS: u32 = 365;
 /// A certificate is renewed when fewer days than this are left, so its host may be off for this long.
 const RENEW_DAYS: i64 = 180;
@@ -30,11 +31,9 @@ const VALID_FROM_S: u64 = 1_577_836_800;
 /// Marks certificates that come from invitations. A short-lived certificate issued by hand must not renew itself.
 const RENEWS_ITSELF: &str = "renews itself";
 
-/// The parsed fields of a certificate.
 #[derive(Clone, Debug)]
 pub(crate) struct CertificateFields {
     pub identity: Identity,
-    /// In hexadecimal.
     pub serial: String,
     pub renews_itself: bool,
     pub public_key: Vec<u8>,
@@ -45,12 +44,10 @@ pub(crate) struct CertificateFields {
 }
 
 impl CertificateFields {
-    pub fn of(certificate: &CertificateDer<'_>) -> Result<CertificateFields, SecurityError> {
+    pub fn of(certificate: &CertificateDer<'_>) -> Result<CertificateFields> {
         let parsed = parse(certificate)?;
-        let renews_itself = parsed
-            .subject()
-            .iter_organizational_unit()
-            .any(|unit| unit.as_str() == Ok(RENEWS_ITSELF));
+        let mut units = parsed.subject().iter_organizational_unit();
+        let renews_itself = units.any(|unit| unit.as_str() == Ok(RENEWS_ITSELF));
         Ok(CertificateFields {
             identity: Identity::of(certificate)?,
             serial: HEXLOWER.encode(parsed.raw_serial()),
@@ -63,14 +60,13 @@ impl CertificateFields {
         })
     }
 
-    pub fn read(path: &Path) -> Result<CertificateFields, SecurityError> {
+    pub fn read(path: &Path) -> Result<CertificateFields> {
         CertificateFields::of(&pem::chain(path)?[0])
     }
 
-    pub fn parse(text: &str) -> Result<CertificateFields, SecurityError> {
-        CertificateFields::of(
-            &CertificateDer::from_pem_slice(text.as_bytes()).map_err(|_| not_pem())?,
-        )
+    pub fn parse(text: &str) -> Result<CertificateFields> {
+        let der = CertificateDer::from_pem_slice(text.as_bytes()).map_err(|_| not_pem())?;
+        CertificateFields::of(&der)
     }
 
     pub fn is_valid_now(&self) -> bool {
@@ -85,7 +81,7 @@ impl CertificateFields {
     pub fn check_ignoring_time(
         text: &str,
         keys: &LoadedTlsCredentials,
-    ) -> Result<CertificateFields, SecurityError> {
+    ) -> Result<CertificateFields> {
         let der = CertificateDer::from_pem_slice(text.as_bytes()).map_err(|_| not_pem())?;
         let issued = CertificateFields::of(&der)?;
         let end = UnixTime::since_unix_epoch(Duration::from_secs(issued.expires.unsigned_abs()));
@@ -98,10 +94,8 @@ impl CertificateFields {
     }
 }
 
-/// The certificate of a CA.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct CaCertificate {
-    /// The beginning of its validity, in seconds since 1970.
     pub since: i64,
     pub fingerprint: Vec<u8>,
     subject: Vec<u8>,
@@ -117,7 +111,6 @@ pub(crate) struct TrustBundle {
     lists: Vec<RevocationList>,
 }
 
-/// The certificate revocation list of one CA.
 #[derive(Clone, Debug, PartialEq)]
 struct RevocationList {
     issuer: Vec<u8>,
@@ -126,42 +119,35 @@ struct RevocationList {
 }
 
 impl TrustBundle {
-    pub fn read(directory: &Path) -> Result<TrustBundle, SecurityError> {
+    pub fn read(directory: &Path) -> Result<TrustBundle> {
         let files = PemFilePaths::of_directory(directory);
         TrustBundle::of(pem::certificates(&files.ca)?, super::lists::all(&files.lists())?)
     }
 
-    pub fn parse(authorities: &str, lists: &str) -> Result<TrustBundle, SecurityError> {
+    pub fn parse(authorities: &str, lists: &str) -> Result<TrustBundle> {
         TrustBundle::of(blocks(authorities)?, blocks(lists)?)
     }
 
     fn of(
         authorities: Vec<CertificateDer<'_>>,
         lists: Vec<CertificateRevocationListDer<'_>>,
-    ) -> Result<TrustBundle, SecurityError> {
+    ) -> Result<TrustBundle> {
         let mut bundle = TrustBundle { roots: Vec::new(), lists: Vec::new() };
         for der in authorities {
             let parsed = parse(&der)?;
-            let since = parsed.validity().not_before.timestamp();
-            let subject = parsed.subject().as_raw().to_vec();
             bundle.roots.push(CaCertificate {
-                since,
+                since: parsed.validity().not_before.timestamp(),
                 fingerprint: sha256(&der),
-                subject,
+                subject: parsed.subject().as_raw().to_vec(),
                 der: der.to_vec(),
             });
         }
         for der in lists {
             let (_, list) = x509_parser::parse_x509_crl(&der).map_err(|_| not_pem())?;
-            let serials = list
-                .iter_revoked_certificates()
-                .map(|revoked| revoked.raw_serial().to_vec())
-                .collect();
-            bundle.lists.push(RevocationList {
-                issuer: list.issuer().as_raw().to_vec(),
-                serials,
-                der: der.to_vec(),
-            });
+            let revoked = list.iter_revoked_certificates();
+            let serials = revoked.map(|entry| entry.raw_serial().to_vec()).collect();
+            let issuer = list.issuer().as_raw().to_vec();
+            bundle.lists.push(RevocationList { issuer, serials, der: der.to_vec() });
         }
         if bundle.roots.is_empty() { Err(not_pem()) } else { Ok(bundle.tidied()) }
     }
@@ -207,15 +193,15 @@ impl TrustBundle {
         self.tidied()
     }
 
-    /// This bundle, updated with the bundle `told` by a holder of the CA key, which may itself be out of date: a newer
+    /// This bundle, updated with `received` from a holder of the CA key, which may itself be out of date: a newer
     /// CA is adopted, but a dropped CA never returns, and no revocation is forgotten.
-    pub fn updated(mut self, told: TrustBundle) -> TrustBundle {
-        if told.newest().since > self.newest().since {
-            self.roots = told.roots;
-        } else if told.newest() == self.newest() {
-            self.roots.retain(|root| told.roots.contains(root));
+    pub fn updated(mut self, received: TrustBundle) -> TrustBundle {
+        if received.newest().since > self.newest().since {
+            self.roots = received.roots;
+        } else if received.newest() == self.newest() {
+            self.roots.retain(|root| received.roots.contains(root));
         }
-        self.lists.extend(told.lists);
+        self.lists.extend(received.lists);
         self.tidied()
     }
 
@@ -227,14 +213,10 @@ impl TrustBundle {
     }
 
     /// The serial numbers, in hexadecimal, that the newest CA has revoked according to these lists.
-    pub fn revoked_in(&self, lists: &str) -> Result<Vec<String>, SecurityError> {
+    pub fn revoked_in(&self, lists: &str) -> Result<Vec<String>> {
         let theirs = TrustBundle::of(vec![self.newest().der.clone().into()], blocks(lists)?)?;
-        Ok(theirs
-            .lists
-            .iter()
-            .flat_map(|list| &list.serials)
-            .map(|serial| HEXLOWER.encode(serial))
-            .collect())
+        let serials = theirs.lists.iter().flat_map(|list| &list.serials);
+        Ok(serials.map(|serial| HEXLOWER.encode(serial)).collect())
     }
 
     pub fn authorities(&self) -> String {
@@ -245,7 +227,7 @@ impl TrustBundle {
         self.lists.iter().map(|list| to_pem("X509 CRL", &list.der)).collect()
     }
 
-    pub fn write(&self, directory: &Path) -> Result<(), SecurityError> {
+    pub fn write(&self, directory: &Path) -> Result<()> {
         let files = PemFilePaths::of_directory(directory);
         replace(&files.ca, &self.authorities(), 0o644)?;
         if !self.lists.is_empty() {
@@ -268,7 +250,7 @@ impl Authority {
         name: &str,
         public_key: &[u8],
         hosts: &[String],
-    ) -> Result<String, SecurityError> {
+    ) -> Result<String> {
         self.issue_until(role, name, public_key, hosts, 0)
     }
 
@@ -280,7 +262,7 @@ impl Authority {
         public_key: &[u8],
         hosts: &[String],
         expires_s: u64,
-    ) -> Result<String, SecurityError> {
+    ) -> Result<String> {
         let key = SubjectPublicKeyInfo::from_der(public_key)?;
         let identity = Identity { cluster: self.cluster().to_owned(), role, name: name.to_owned() };
         let mut params = params(name, DAY * VALID_DAYS);
@@ -295,14 +277,14 @@ impl Authority {
     }
 
     /// Renews a certificate. The new one never expires before the old one, even if this host's clock is behind.
-    pub(crate) fn renew(&self, old: &CertificateFields) -> Result<String, SecurityError> {
+    pub(crate) fn renew(&self, old: &CertificateFields) -> Result<String> {
         let Identity { role, name, .. } = &old.identity;
         self.issue_until(*role, name, &old.public_key, &old.hosts, old.expires.unsigned_abs())
     }
 
     /// Like `renew`, but reuses an earlier renewal until that one is due for renewal too. So callers cannot make
     /// `issued.pem` grow.
-    pub(crate) fn renew_once(&self, old: &CertificateFields) -> Result<String, SecurityError> {
+    pub(crate) fn renew_once(&self, old: &CertificateFields) -> Result<String> {
         let file = certificate_of(&self.directory, old.identity.role, &old.identity.name).cert;
         let is_good = |text: &String| {
             CertificateFields::parse(text)
@@ -312,17 +294,14 @@ impl Authority {
     }
 
     /// All certificates that were issued with this copy of the key.
-    pub(crate) fn issued(&self) -> Result<Vec<CertificateFields>, SecurityError> {
+    pub(crate) fn issued(&self) -> Result<Vec<CertificateFields>> {
         let file = self.directory.join(ISSUED);
         let all = if file.exists() { pem::certificates(&file)? } else { Vec::new() };
         all.iter().map(CertificateFields::of).collect()
     }
 
     /// Stores the owners of all certificates of the cluster by serial number, for `packmaster cert revoke`.
-    pub(crate) fn store_names(
-        &self,
-        names: &BTreeMap<String, String>,
-    ) -> Result<(), SecurityError> {
+    pub(crate) fn store_names(&self, names: &BTreeMap<String, String>) -> Result<()> {
         let text =
             String::from_iter(names.iter().map(|(serial, name)| format!("{serial} {name}\n")));
         let file = self.directory.join(NAMES);
@@ -332,17 +311,12 @@ impl Authority {
         replace(&file, &text, 0o644)
     }
 
-    /// The private key as PEM.
     pub(crate) fn key(&self) -> String {
         self.issuer.key().serialize_pem()
     }
 
     /// Fills a new directory with the newest CA of `trusted` and its key.
-    pub(crate) fn restore(
-        directory: &Path,
-        trusted: TrustBundle,
-        key: &str,
-    ) -> Result<(), SecurityError> {
+    pub(crate) fn restore(directory: &Path, trusted: TrustBundle, key: &str) -> Result<()> {
         let trusted = trusted.without_older();
         let certificate = CertificateDer::from(trusted.newest().der.clone());
         let public_key = KeyPair::from_pem(key).map(|key| key.subject_public_key_info());
@@ -355,12 +329,9 @@ impl Authority {
     }
 
     /// Revokes certificates by their serial numbers in hexadecimal. Writes nothing if all are revoked already.
-    pub(crate) fn revoke_all(&self, serials: &[String]) -> Result<(), SecurityError> {
-        let known = TrustBundle::read(&self.directory)?
-            .lists
-            .pop()
-            .map(|list| list.serials)
-            .unwrap_or_default();
+    pub(crate) fn revoke_all(&self, serials: &[String]) -> Result<()> {
+        let list = TrustBundle::read(&self.directory)?.lists.pop();
+        let known = list.map(|list| list.serials).unwrap_or_default();
         let serials = BTreeSet::from_iter(
             serials.iter().filter_map(|serial| HEXLOWER.decode(serial.as_bytes()).ok()),
         );
@@ -369,18 +340,17 @@ impl Authority {
 }
 
 /// The public key of `key.pem` in this directory, as SubjectPublicKeyInfo. Creates directory and key if missing.
-pub(crate) fn own_key(directory: &Path) -> Result<Vec<u8>, SecurityError> {
+pub(crate) fn own_key(directory: &Path) -> Result<Vec<u8>> {
     let path = PemFilePaths::of_directory(directory).key;
     if !path.exists() {
         make_directory(directory)?;
         replace(&path, &new_key()?.serialize_pem(), 0o600)?;
     }
-    Ok(KeyPair::try_from(&private_key(&path)?)
-        .map_err(|_| no_key(&path))?
-        .subject_public_key_info())
+    let key = KeyPair::try_from(&private_key(&path)?).map_err(|_| no_key(&path))?;
+    Ok(key.subject_public_key_info())
 }
 
-fn blocks<T: PemObject>(text: &str) -> Result<Vec<T>, SecurityError> {
+fn blocks<T: PemObject>(text: &str) -> Result<Vec<T>> {
     T::pem_slice_iter(text.as_bytes()).collect::<Result<_, _>>().map_err(|_| not_pem())
 }
 
@@ -389,8 +359,6 @@ fn not_pem() -> SecurityError {
 }
 
 fn to_pem(label: &str, der: &[u8]) -> String {
-    format!(
-        "-----BEGIN {label}-----\n{}-----END {label}-----\n",
-        BASE64_MIME.encode(der).replace('\r', "")
-    )
+    let base64 = BASE64_MIME.encode(der).replace('\r', "");
+    format!("-----BEGIN {label}-----\n{base64}-----END {label}-----\n")
 }

@@ -1,6 +1,6 @@
 //! Chooses the revocation lists to use. rustls uses the first list of each CA, so it is given only the newest one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -8,14 +8,14 @@ use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use x509_parser::oid_registry::OID_X509_EXT_ISSUER_DISTRIBUTION_POINT;
 
 use super::identity::parse;
-use super::{PemFilePaths, SecurityError, pem};
+use super::{PemFilePaths, Result, SecurityError, pem};
+use crate::disk::private::parent;
 
 /// The name of the file with revocation lists, in the directory of the CA certificates.
 pub const LISTS: &str = "crl.pem";
 
 type List = CertificateRevocationListDer<'static>;
 
-/// The revocation lists that were chosen from a file, and warnings about those that may have no effect.
 pub struct SelectedRevocationLists {
     pub used: Vec<List>,
     /// A sentence for each list that has no effect, or may have none.
@@ -23,7 +23,7 @@ pub struct SelectedRevocationLists {
 }
 
 /// All revocation lists in the file. Empty if the file does not exist.
-pub fn all(path: &Path) -> Result<Vec<List>, SecurityError> {
+pub fn all(path: &Path) -> Result<Vec<List>> {
     if path.try_exists().is_ok_and(|exists| !exists) {
         return Ok(Vec::new());
     }
@@ -34,10 +34,7 @@ pub fn all(path: &Path) -> Result<Vec<List>, SecurityError> {
 }
 
 /// The newest list of each CA. `authorities` are the CAs that this side knows.
-pub fn newest(
-    path: &Path,
-    authorities: &[CertificateDer<'_>],
-) -> Result<SelectedRevocationLists, SecurityError> {
+pub fn newest(path: &Path, authorities: &[CertificateDer<'_>]) -> Result<SelectedRevocationLists> {
     let mut by_scope = BTreeMap::<_, Vec<_>>::new();
     let mut unused = Vec::new();
     let file = path.display();
@@ -48,23 +45,15 @@ pub fn newest(
         let issuer = parsed.issuer();
         let made = parsed.last_update();
         let name = format!("the revocation list of {issuer} from {made} in {file}");
-        if !authorities
-            .iter()
-            .flat_map(parse)
-            .any(|known| known.subject().as_raw() == issuer.as_raw())
-        {
+        let mut known = authorities.iter().flat_map(parse);
+        if !known.any(|known| known.subject().as_raw() == issuer.as_raw()) {
             unused.push(format!(
                 "{name} is not from a known CA: it applies only to certificate chains that contain its issuer"
             ));
         }
-        let extension = |oid| {
-            parsed
-                .extensions()
-                .iter()
-                .find(|found| found.oid == oid)
-                .map(|found| found.value.to_vec())
-        };
-        let scope = (issuer.as_raw().to_vec(), extension(OID_X509_EXT_ISSUER_DISTRIBUTION_POINT));
+        let mut extensions = parsed.extensions().iter();
+        let point = extensions.find(|found| found.oid == OID_X509_EXT_ISSUER_DISTRIBUTION_POINT);
+        let scope = (issuer.as_raw().to_vec(), point.map(|found| found.value.to_vec()));
         // Two lists issued in the same second may have the same number.
         let age = (
             made.timestamp(),
@@ -77,11 +66,9 @@ pub fn newest(
     for mut lists in by_scope.into_values() {
         lists.sort_by(|(one, ..), (other, ..)| one.cmp(other));
         used.extend(lists.pop().map(|(.., list)| list));
-        unused.extend(
-            lists
-                .iter()
-                .map(|(_, name, _)| format!("{name} is not used, since there is a newer one")),
-        );
+        for (_, name, _) in lists {
+            unused.push(format!("{name} is not used, since there is a newer one"));
+        }
     }
     Ok(SelectedRevocationLists { used, unused })
 }
@@ -89,36 +76,16 @@ pub fn newest(
 /// A sentence for each file that looks like a revocation list, and is in a place or has a name that is not read.
 pub fn misplaced(files: &PemFilePaths) -> Vec<String> {
     let used = files.lists();
-    let beside = |file: &PathBuf| {
-        fs::read_dir(file.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new(".")))
-            .into_iter()
-            .flatten()
-            .flatten()
-    };
+    let beside = |file: &PathBuf| fs::read_dir(parent(file)).into_iter().flatten().flatten();
     let is_list = |path: &PathBuf| {
         path.file_name().is_some_and(|name| {
             name.to_string_lossy().split(['.', '-', '_']).any(|part| part == "crl")
         })
     };
     let differs = |path: &PathBuf| path.is_file() && fs::read(path).ok() != fs::read(&used).ok();
-    let mut paths = Vec::from_iter(
-        [&files.ca, &files.cert]
-            .into_iter()
-            .flat_map(beside)
-            .map(|entry| entry.path())
-            .filter(is_list)
-            .filter(differs),
-    );
-    paths.sort();
-    paths.dedup();
-    paths
-        .iter()
-        .map(|path| {
-            format!(
-                "{} is not used: revocation lists are read from {} only",
-                path.display(),
-                used.display()
-            )
-        })
-        .collect()
+    let entries = [&files.ca, &files.cert].into_iter().flat_map(beside);
+    let paths: BTreeSet<_> =
+        entries.map(|entry| entry.path()).filter(is_list).filter(differs).collect();
+    let remedy = format!("revocation lists are read from {} only", used.display());
+    paths.iter().map(|path| format!("{} is not used: {remedy}", path.display())).collect()
 }

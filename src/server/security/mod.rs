@@ -67,6 +67,8 @@ pub enum SecurityError {
     Make(#[from] rcgen::Error),
 }
 
+type Result<T, E = SecurityError> = std::result::Result<T, E>;
+
 impl SecurityError {
     fn invalid(path: &Path, why: impl Into<String>) -> SecurityError {
         SecurityError::Invalid { path: path.to_owned(), why: why.into() }

@@ -7,14 +7,13 @@ use std::path::Path;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
-use super::SecurityError;
 use super::identity::parse;
+use super::{Result, SecurityError};
 
 /// Enough for long revocation lists.
 const BYTES_MAX: u64 = 64 << 20;
 
-/// All blocks of one kind.
-pub fn blocks<T: PemObject>(path: &Path) -> Result<Vec<T>, SecurityError> {
+pub fn blocks<T: PemObject>(path: &Path) -> Result<Vec<T>> {
     let unread = |why: String| SecurityError::Read { path: path.to_owned(), why };
     let bytes = read(path).map_err(|error| unread(error.to_string()))?;
     let why = match bytes[..] {
@@ -44,13 +43,13 @@ fn read(path: &Path) -> io::Result<Vec<u8>> {
 }
 
 /// All certificates in the file. Fails if there is none.
-pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, SecurityError> {
+pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
     let all = Some(blocks(path)?).filter(|all| !all.is_empty());
     all.ok_or_else(|| SecurityError::invalid(path, "there is no certificate in it"))
 }
 
 /// The owner's certificate, followed by those of its CAs.
-pub fn chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, SecurityError> {
+pub fn chain(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
     let mut all = certificates(path)?;
     let is_owners = |certificate| parse(certificate).is_ok_and(|parsed| !parsed.is_ca());
     let own = all.iter().position(is_owners).unwrap_or(0);
@@ -61,7 +60,6 @@ pub fn chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, SecurityError>
 /// The time at which a certificate chain expires, and the certificate that expires first.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Expiry {
-    /// In seconds since 1970.
     pub at: i64,
     /// The CA that expires at that time; None if it is the owner's certificate.
     pub authority: Option<String>,
@@ -69,18 +67,12 @@ pub struct Expiry {
 
 /// The earliest expiry on the path from the first certificate of `chain` to its root. For a CA with several
 /// certificates, the one that expires last is used.
-pub fn expiry(
-    chain: &[CertificateDer<'_>],
-    roots: &[CertificateDer<'_>],
-) -> Result<Expiry, SecurityError> {
+pub fn expiry(chain: &[CertificateDer<'_>], roots: &[CertificateDer<'_>]) -> Result<Expiry> {
     let mut link = parse(&chain[0])?;
     let mut earliest = Expiry { at: link.validity().not_after.timestamp(), authority: None };
-    let mut others = Vec::from_iter(
-        chain[1..]
-            .iter()
-            .chain(roots)
-            .filter_map(|der| Some((roots.contains(der), parse(der).ok()?))),
-    );
+    let others = chain[1..].iter().chain(roots);
+    let mut others: Vec<_> =
+        others.filter_map(|der| Some((roots.contains(der), parse(der).ok()?))).collect();
     others.sort_by_key(|(is_root, other)| (*is_root, other.validity().not_after.timestamp()));
     while let Some(nth) =
         others.iter().rposition(|(_, other)| other.subject().as_raw() == link.issuer().as_raw())

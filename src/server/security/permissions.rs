@@ -10,7 +10,6 @@ use packmaster_proto::admin::{AdminRequest, PlanRestore};
 
 use super::{Identity, Role};
 
-/// Greatest number of characters that are kept of a claimed, unverified name.
 const CLAIM_MAX: usize = 64;
 
 fn needed(verb: &Verb) -> (Role, &'static str) {
@@ -83,7 +82,8 @@ impl Principal {
         self.refuse_in(request, false)
     }
 
-    /// Like `refuse`. `invites` says whether the cluster issues certificates by invitation, which changes the advice.
+    /// Like `why_forbidden`. `invites` says whether the cluster issues certificates by invitation, which changes the
+    /// advice.
     pub(crate) fn refuse_in(&self, request: &AdminRequest, invites: bool) -> Option<String> {
         let (role, what) = needed(request.verb.as_ref()?);
         let (Principal::Certificate(identity, _) | Principal::User(identity, _)) = self else {

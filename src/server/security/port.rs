@@ -15,14 +15,14 @@ use tokio::time::sleep;
 use tokio_rustls::TlsAcceptor;
 
 use super::files::{days_until, private_key, trust};
-use super::identity::expires;
+use super::identity::earliest_expiry_s;
 use super::in_use::CHECK_EVERY;
 use super::lists::LISTS;
 use super::pem;
 use super::verify::{self, TrustStore};
 use super::{
-    CertFilesStamp, HandshakeError, Identity, MaybeTlsStream, PeerCertificate, Role, SecurityError,
-    words,
+    CertFilesStamp, HandshakeError, Identity, MaybeTlsStream, PeerCertificate, Result, Role,
+    SecurityError, words,
 };
 
 /// The PEM files of a port, as the configuration names them.
@@ -70,7 +70,7 @@ impl PortFiles {
         CertFilesStamp::of_paths([&self.cert, &self.key].into_iter().chain(&self.ca).chain(&lists))
     }
 
-    fn load(&self, callers: AcceptedCallerKind) -> Result<Arc<LoadedConfig>, SecurityError> {
+    fn load(&self, callers: AcceptedCallerKind) -> Result<Arc<LoadedConfig>> {
         // The stamp is taken first, so that a change while the files are read is noticed later.
         let stamp = self.stamp();
         let chain = pem::chain(&self.cert)?;
@@ -85,22 +85,13 @@ impl PortFiles {
         };
         let server = verify::server(verifier, chain, private_key(&self.key)?)
             .map_err(|error| SecurityError::invalid(&self.key, words::of_own(&error)))?;
-        Ok(Arc::new(LoadedConfig {
-            server,
-            trust,
-            expires,
-            unused_lists: unused_lists.unwrap_or_default(),
-            stamp,
-        }))
+        let unused_lists = unused_lists.unwrap_or_default();
+        Ok(Arc::new(LoadedConfig { server, trust, expires, unused_lists, stamp }))
     }
 }
 
 impl PortTls {
-    pub fn open(
-        files: &PortFiles,
-        callers: AcceptedCallerKind,
-        cluster: &str,
-    ) -> Result<PortTls, SecurityError> {
+    pub fn open(files: &PortFiles, callers: AcceptedCallerKind, cluster: &str) -> Result<PortTls> {
         let loaded = RwLock::new(files.load(callers)?);
         Ok(PortTls { files: files.clone(), callers, cluster: cluster.to_owned(), loaded })
     }
@@ -125,7 +116,7 @@ impl PortTls {
     }
 
     /// Reads the files again. After an error the present ones stay in use.
-    pub fn reload(&self) -> Result<(), SecurityError> {
+    pub fn reload(&self) -> Result<()> {
         let new = self.files.load(self.callers)?;
         *self.loaded.write().expect("a thread panicked while it replaced the keys") = new;
         Ok(())
@@ -138,9 +129,9 @@ impl PortTls {
     ) -> Result<(MaybeTlsStream, Option<Identity>), HandshakeError> {
         let accepted = TlsAcceptor::from(self.loaded().server.clone()).accept(stream).await;
         let socket = MaybeTlsStream::Tls(Box::new(accepted.map_err(HandshakeError::of)?.into()));
-        let shown = socket.peer_certificate().0.first().map(Identity::of).transpose();
-        let shown = shown.map_err(|why| HandshakeError::Refused(why.to_string()))?;
-        let Some(identity) = shown else { return Ok((socket, None)) };
+        let peer = socket.peer_certificate().0.first().map(Identity::of).transpose();
+        let peer = peer.map_err(|why| HandshakeError::Refused(why.to_string()))?;
+        let Some(identity) = peer else { return Ok((socket, None)) };
         let (fits, wanted, verb) = match self.callers {
             AcceptedCallerKind::Clients => {
                 (identity.role == Role::Client, "a client", "client NAME")
@@ -160,13 +151,8 @@ impl PortTls {
     }
 
     /// Returns the reason when the certificate of an open connection would no longer be accepted.
-    pub async fn until_refused(&self, shown: PeerCertificate) -> String {
-        let ends = shown
-            .0
-            .iter()
-            .filter_map(|certificate| u64::try_from(expires(certificate).ok()?).ok())
-            .min();
-        let Some(ends) = ends else { return std::future::pending().await };
+    pub async fn until_refused(&self, peer: PeerCertificate) -> String {
+        let Some(ends) = earliest_expiry_s(&peer.0) else { return std::future::pending().await };
         let mut checked_by = None;
         loop {
             sleep(CHECK_EVERY).await;
@@ -176,7 +162,7 @@ impl PortTls {
             let is_same = checked_by.is_some_and(|by| Arc::ptr_eq(&by, &loaded));
             if (!is_same || ends < now.as_secs())
                 && let Some(trust) = &loaded.trust
-                && let Err(error) = trust.check(&shown.0, now)
+                && let Err(error) = trust.check(&peer.0, now)
             {
                 return words::of_tls(&error);
             }

@@ -13,11 +13,11 @@ use rcgen::{CertificateRevocationListParams, KeyIdMethod, RevokedCertParams, Ser
 use rustls::pki_types::CertificateDer;
 use time::OffsetDateTime;
 
-use super::SecurityError;
 use super::authority::{AUTHORITY_DAYS, Authority, DAY, replace};
 use super::identity::{Identity, hosts, parse};
 use super::lists::{self, LISTS};
 use super::pem::{self, certificates};
+use super::{Result, SecurityError};
 
 /// The file in the CA's directory with all certificates that the CA has issued.
 pub const ISSUED: &str = "issued.pem";
@@ -30,7 +30,7 @@ pub(super) fn is_kept_by_node(authority: &Path) -> bool {
     authority.join(NAMES).exists()
 }
 
-/// The serial numbers that `NAMES` lists for this name.
+/// The serial numbers that `OWNER_NAMES_FILE` lists for this name.
 pub(super) fn serials_of(authority: &Path, name: &str) -> BTreeSet<Vec<u8>> {
     let text = fs::read_to_string(authority.join(NAMES)).unwrap_or_default();
     let rows = text.lines().filter_map(|line| line.split_once(' '));
@@ -51,7 +51,7 @@ pub struct CertificateSubject {
 impl CertificateSubject {
     /// `text` is the name of a member or administrator with a certificate in `authority`, or a certificate's file, or
     /// the directory that contains it, or the serial number of a certificate that `authority` has issued.
-    pub fn find(authority: &Path, text: &str) -> Result<CertificateSubject, SecurityError> {
+    pub fn find(authority: &Path, text: &str) -> Result<CertificateSubject> {
         let of_name = |kind| authority.join(format!("{kind}-{text}")).join("cert.pem");
         let mut named = Vec::from(["node", "admin", "proxy", "client"].map(of_name));
         named.retain(|path| !text.contains('/') && path.exists());
@@ -81,35 +81,25 @@ impl CertificateSubject {
     }
 
     /// The owner of `certificate`; with `is_single`, only this certificate of that owner.
-    fn of(
-        certificate: CertificateDer<'static>,
-        is_single: bool,
-    ) -> Result<CertificateSubject, SecurityError> {
+    fn of(certificate: CertificateDer<'static>, is_single: bool) -> Result<CertificateSubject> {
         let validity = parse(&certificate)?.validity().clone();
         let valid_s = validity.not_after.timestamp() - validity.not_before.timestamp();
         let identity = Identity::of(&certificate)?;
         let hosts = hosts(&parse(&certificate)?);
-        Ok(CertificateSubject {
-            identity,
-            certificate: is_single.then_some(certificate),
-            valid_s,
-            hosts,
-        })
+        let certificate = is_single.then_some(certificate);
+        Ok(CertificateSubject { identity, certificate, valid_s, hosts })
     }
 }
 
 impl Authority {
     /// Adds the owner's certificates to the revocation list, and writes the list to the CA's directory and to the
     /// directories of all certificates. Returns how many certificates were added.
-    pub fn revoke(&self, owner: &CertificateSubject) -> Result<usize, SecurityError> {
+    pub fn revoke(&self, owner: &CertificateSubject) -> Result<usize> {
         self.revoke_serials(&self.serials(owner)?)
     }
 
     /// Like `revoke`, for the certificates with these serial numbers.
-    pub(super) fn revoke_serials(
-        &self,
-        serials: &BTreeSet<Vec<u8>>,
-    ) -> Result<usize, SecurityError> {
+    pub(super) fn revoke_serials(&self, serials: &BTreeSet<Vec<u8>>) -> Result<usize> {
         let path = self.directory.join(LISTS);
         let now = OffsetDateTime::from(SystemTime::now());
         let mut revoked = self.revoked()?;
@@ -139,8 +129,7 @@ impl Authority {
         Ok(new.len())
     }
 
-    /// The entries of the current revocation list.
-    fn revoked(&self) -> Result<Vec<RevokedCertParams>, SecurityError> {
+    fn revoked(&self) -> Result<Vec<RevokedCertParams>> {
         let path = self.directory.join(LISTS);
         let mut revoked = Vec::new();
         for list in lists::all(&path)? {
@@ -156,7 +145,7 @@ impl Authority {
         Ok(revoked)
     }
 
-    fn serials(&self, owner: &CertificateSubject) -> Result<BTreeSet<Vec<u8>>, SecurityError> {
+    fn serials(&self, owner: &CertificateSubject) -> Result<BTreeSet<Vec<u8>>> {
         let all = match &owner.certificate {
             Some(certificate) => vec![certificate.clone()],
             None => {
@@ -164,9 +153,8 @@ impl Authority {
                 // An older CA may have no such file.
                 let mut all = if issued.exists() { certificates(&issued)? } else { Vec::new() };
                 let Identity { role, name, .. } = &owner.identity;
-                all.extend(certificates(
-                    &super::certificate_of(&self.directory, *role, name).cert,
-                )?);
+                let files = super::certificate_of(&self.directory, *role, name);
+                all.extend(certificates(&files.cert)?);
                 all
             }
         };
@@ -182,19 +170,18 @@ impl Authority {
                 serials.insert(parsed.raw_serial().to_vec());
             }
         }
-        if serials.is_empty() {
-            Err(SecurityError::Name(format!(
-                "this certificate was issued by {}, so the CA in {} cannot revoke it: add the revocation list of the \
-                 issuer to {LISTS} beside the nodes' ca.pem",
-                all.first().map_or_else(
-                    || Ok("nobody".into()),
-                    |first| parse(first).map(|parsed| parsed.issuer().to_string())
-                )?,
-                self.directory.display()
-            )))
-        } else {
-            Ok(serials)
+        if !serials.is_empty() {
+            return Ok(serials);
         }
+        let issuer = match all.first() {
+            Some(first) => parse(first)?.issuer().to_string(),
+            None => "nobody".into(),
+        };
+        Err(SecurityError::Name(format!(
+            "this certificate was issued by {issuer}, so the CA in {} cannot revoke it: add the revocation list of \
+             the issuer to {LISTS} beside the nodes' ca.pem",
+            self.directory.display()
+        )))
     }
 }
 
@@ -204,13 +191,11 @@ pub fn revoke_removed(
     directory: &Path,
     member: &str,
     serials: &[String],
-) -> Result<Option<PathBuf>, SecurityError> {
+) -> Result<Option<PathBuf>> {
     let issued = certificates(&directory.join(ISSUED)).unwrap_or_default();
-    let mut issued = issued
-        .iter()
-        .flat_map(parse)
-        .map(|parsed| data_encoding::HEXLOWER.encode(parsed.raw_serial()));
-    if !issued.any(|serial| serials.contains(&serial)) {
+    let has_node_serial =
+        |certificate| serial_hex(certificate).is_some_and(|serial| serials.contains(&serial));
+    if !issued.iter().any(has_node_serial) {
         return Ok(None);
     }
     let file = super::certificate_of(directory, super::Role::Node, member).cert;
@@ -224,22 +209,23 @@ pub fn revoke_removed(
 
 /// Revokes the certificate of a replaced disk, if the CA in `directory` has issued one with this serial number. Returns
 /// the file of the new list; None if the directory has no such CA.
-pub fn revoke_replaced(directory: &Path, serial: &str) -> Result<Option<PathBuf>, SecurityError> {
+pub fn revoke_replaced(directory: &Path, serial: &str) -> Result<Option<PathBuf>> {
     let Some(certificate) = issued_with_serial(directory, serial) else { return Ok(None) };
     Authority::open(directory)?.revoke(&CertificateSubject::of(certificate, true)?)?;
     Ok(Some(directory.join(LISTS)))
 }
 
 fn issued_with_serial(authority: &Path, serial: &str) -> Option<CertificateDer<'static>> {
-    let has_serial = |certificate: &CertificateDer<'_>| {
-        parse(certificate)
-            .is_ok_and(|parsed| data_encoding::HEXLOWER.encode(parsed.raw_serial()) == serial)
-    };
-    certificates(&authority.join(ISSUED)).ok()?.into_iter().find(has_serial)
+    let issued = certificates(&authority.join(ISSUED)).ok()?;
+    issued.into_iter().find(|certificate| serial_hex(certificate).as_deref() == Some(serial))
+}
+
+fn serial_hex(certificate: &CertificateDer<'_>) -> Option<String> {
+    Some(data_encoding::HEXLOWER.encode(parse(certificate).ok()?.raw_serial()))
 }
 
 /// The directories of all certificates that a CA has issued, sorted by name.
-pub fn made(authority: &Path) -> Result<Vec<PathBuf>, SecurityError> {
+pub fn made(authority: &Path) -> Result<Vec<PathBuf>> {
     let read = |source: std::io::Error| SecurityError::Read {
         path: authority.to_owned(),
         why: source.to_string(),

@@ -12,23 +12,23 @@ use std::time::Duration;
 use rustls::{ClientConnection, StreamOwned};
 
 use super::guard::any_name;
-use super::{LoadedTlsCredentials, PemFilePaths, SecurityError, published};
+use super::{LoadedTlsCredentials, PemFilePaths, Result, published};
 
 /// For tools that connect to nodes.
 #[derive(Debug, clap::Args)]
 pub struct TlsOption {
     /// Directory with ca.pem, cert.pem and key.pem, for nodes with TLS; `packmaster cert admin` creates it
-    #[arg(long = "tls", global = true, env = "PACKMASTER_TLS", value_name = "DIR", value_parser = directory)]
+    #[arg(long = "tls", global = true, env = "PACKMASTER_TLS", value_name = "DIR", value_parser = parse_directory)]
     directory: Option<PathBuf>,
 }
 
 /// Parses the directory. Also accepts an empty text, since the variable may be set but empty.
-fn directory(text: &str) -> Result<PathBuf, Infallible> {
+fn parse_directory(text: &str) -> Result<PathBuf, Infallible> {
     Ok(text.into())
 }
 
 impl TlsOption {
-    pub fn credentials(&self) -> Result<Credentials, SecurityError> {
+    pub fn credentials(&self) -> Result<Credentials> {
         let credentials = Credentials::load(self.directory())?;
         if let Some((keys, directory)) = credentials.0.as_ref().zip(self.directory())
             && let Some(warning) = keys.expiry_warning()
@@ -50,7 +50,7 @@ pub struct Credentials(Option<Arc<LoadedTlsCredentials>>);
 impl Credentials {
     /// `directory` contains ca.pem, cert.pem and key.pem. Without a directory, connections to a playground on this
     /// machine use the playground's certificate, and other connections use none.
-    pub fn load(directory: Option<&Path>) -> Result<Credentials, SecurityError> {
+    pub fn load(directory: Option<&Path>) -> Result<Credentials> {
         let keys =
             directory.map(|directory| PemFilePaths::of_directory(directory).load()).transpose()?;
         Ok(Credentials(keys.map(Arc::new)))

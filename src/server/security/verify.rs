@@ -126,15 +126,10 @@ pub fn client(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
 ) -> Result<Arc<ClientConfig>, Error> {
-    let nodes = ClusterNodeVerifier {
-        cluster: cluster.to_owned(),
-        trust: trust.clone(),
-        ignores_clock: false,
-    };
     let mut config = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&version::TLS13])?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(nodes))
+        .with_custom_certificate_verifier(Arc::new(ClusterNodeVerifier::new(cluster, trust)))
         .with_client_auth_cert(chain, key)?;
     config.resumption = Resumption::disabled();
     config.enable_sni = false;
@@ -148,6 +143,12 @@ pub(super) struct ClusterNodeVerifier {
     pub trust: TrustStore,
     /// Checks a certificate as of its last valid second. Nothing but the time may be taken from such a connection.
     pub ignores_clock: bool,
+}
+
+impl ClusterNodeVerifier {
+    pub fn new(cluster: &str, trust: &TrustStore) -> Self {
+        Self { cluster: cluster.to_owned(), trust: trust.clone(), ignores_clock: false }
+    }
 }
 
 /// A valid certificate with a wrong name.
@@ -174,8 +175,7 @@ impl ServerCertVerifier for ClusterNodeVerifier {
             }
             _ => now,
         };
-        let mut chain = vec![certificate.clone()];
-        chain.extend_from_slice(intermediates);
+        let chain = [std::slice::from_ref(certificate), intermediates].concat();
         self.trust.check_node(&chain, now)?;
         // rustls checks revocation lists for a server only together with its host's name. A node also connects to
         // others, so its certificate passes the check of a client.
@@ -207,12 +207,8 @@ impl ServerCertVerifier for ClusterNodeVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        rustls::crypto::verify_tls13_signature(
-            message,
-            certificate,
-            signature,
-            &self.trust.algorithms,
-        )
+        let algorithms = &self.trust.algorithms;
+        rustls::crypto::verify_tls13_signature(message, certificate, signature, algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

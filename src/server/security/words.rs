@@ -58,7 +58,6 @@ pub fn of_tls(error: &Error) -> String {
     }
 }
 
-/// Explains what is wrong with this side's own certificate or key.
 pub fn of_own(error: &Error) -> String {
     match error {
         Error::InvalidCertificate(why) => format!("this certificate {}", of_certificate(why)),
