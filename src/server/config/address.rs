@@ -15,7 +15,6 @@ pub const HTTP_PORT: u16 = 4972;
 
 const TCP_FORM: &str = "HOST:PORT, such as 10.0.0.1:2972 or [fd00::1]:2972";
 
-/// An address for Durus clients.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum DurusAddress {
     /// HOST:PORT. A numeric IPv6 host is in brackets.
@@ -80,16 +79,15 @@ impl fmt::Display for DurusAddress {
 pub fn host_and_port(address: &str) -> Option<(&str, u16)> {
     let (host, port) = address.rsplit_once(':')?;
     let port = port.parse().ok().filter(|port| *port > 0)?;
-    let inner = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
-    let host = match inner {
-        Some(inner) => Some(inner),
+    let host = match host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
+        Some(inner) => inner,
         // An IPv6 address without brackets is ambiguous.
-        None => Some(host).filter(|host| !host.contains([':', '[', ']'])),
+        None if host.contains([':', '[', ']']) => return None,
+        None => host,
     };
-    host.filter(|host| {
-        !host.is_empty() && !host.contains(|c: char| c.is_control() || c.is_whitespace())
-    })
-    .map(|host| (host, port))
+    let is_valid =
+        !host.is_empty() && !host.contains(|c: char| c.is_control() || c.is_whitespace());
+    is_valid.then_some((host, port))
 }
 
 /// Splits a list at commas or spaces. A socket's name may contain either, so it ends only at a comma followed by a
@@ -129,18 +127,12 @@ pub fn with_port(text: &str, port: u16) -> String {
 
 /// The peer addresses in these lists, each with its port. Paths of sockets stay as they are.
 pub fn peer_addresses(lists: &[String]) -> Vec<String> {
-    lists
-        .iter()
-        .flat_map(|list| split_list(list))
-        .map(|address| with_port(&address, PEER_PORT))
-        .collect()
+    let addresses = lists.iter().flat_map(|list| split_list(list));
+    addresses.map(|address| with_port(&address, PEER_PORT)).collect()
 }
 
 pub(super) fn check_tcp(address: &str) -> Result<(), AddressError> {
-    match host_and_port(address) {
-        Some(_) => Ok(()),
-        None => Err(AddressError::NotTcp(address.to_owned())),
-    }
+    host_and_port(address).map(drop).ok_or_else(|| AddressError::NotTcp(address.to_owned()))
 }
 
 #[cfg(test)]

@@ -40,10 +40,8 @@ impl RawConfig {
         check_durability(self.durability.as_deref().unwrap_or("majority"))?;
         let keep_generations = self.keep_generations.unwrap_or(KEEP_GENERATIONS);
         if keep_generations == 0 {
-            return Err(invalid(
-                "keep_generations",
-                "must be at least 1: a node that was down during a pack needs the file from before it",
-            ));
+            let why = "must be at least 1: a node that was down during a pack needs the file from before it";
+            return Err(invalid("keep_generations", why));
         }
         let nodes = members.len() + self.join.as_ref().map_or(0, Vec::len);
         let limits = check_limits(self.limits, nodes)?;
@@ -76,10 +74,9 @@ impl RawConfig {
 
 fn check_members(raw: &[RawMember], joins: bool) -> Result<Vec<Member>> {
     if raw.is_empty() || raw.len() > MEMBERS_MAX {
-        let why = format!(
-            "there are {}; a cluster has 1 to {MEMBERS_MAX} members, best 3 or 5",
-            raw.len()
-        );
+        let count = raw.len();
+        let why =
+            format!("there are {count}; a cluster has 1 to {MEMBERS_MAX} members, best 3 or 5");
         return Err(invalid("member", why));
     }
     let mut members = BTreeMap::new();
@@ -94,11 +91,11 @@ fn check_members(raw: &[RawMember], joins: bool) -> Result<Vec<Member>> {
         for (field, address) in
             [("durus", &member.durus), ("peer", &member.peer), ("http", &member.http)]
         {
-            match field {
+            if field != "durus" {
+                check_address(&key(field), address)?;
+            } else if !matches!(durus, DurusAddress::Tcp(_)) {
                 // Unix sockets on different hosts may have the same name.
-                "durus" if !matches!(durus, DurusAddress::Tcp(_)) => continue,
-                "durus" => {}
-                _ => check_address(&key(field), address)?,
+                continue;
             }
             if let Some(other) = taken.insert(address.clone(), key(field)) {
                 let why = format!("{address} is also the address of {other}: each needs its own");
@@ -131,10 +128,8 @@ fn check_members(raw: &[RawMember], joins: bool) -> Result<Vec<Member>> {
     let can_be_master =
         |member: &Member| member.may_be_master && member.role == control::Role::Voter;
     if !joins && !members.values().any(can_be_master) {
-        return Err(invalid(
-            "member",
-            "no voter has may_be_master = true: the cluster would never have a master",
-        ));
+        let why = "no voter has may_be_master = true: the cluster would never have a master";
+        return Err(invalid("member", why));
     }
     Ok(members.into_values().collect())
 }
@@ -174,18 +169,16 @@ pub(super) fn check_durus_list(durus: &[String]) -> Result<Vec<DurusAddress>> {
 pub(super) fn check_tls(raw: RawTls) -> Result<Tls> {
     let RawTls { mode, ca, cert, key } = raw;
     let has_files = ca.is_some() || cert.is_some() || key.is_some();
-    let files = || {
-        let given = |name: &str, path: Option<PathBuf>| {
-            path.filter(|path| !path.as_os_str().is_empty()).ok_or_else(|| {
-                let why =
-                    "is missing: name the PEM file. `packmaster cert` creates all three files";
-                invalid(format!("tls.{name}"), why)
-            })
-        };
+    let required = |name: &str, path: Option<PathBuf>| {
+        let why = "is missing: name the PEM file. `packmaster cert` creates all three files";
+        path.filter(|path| !path.as_os_str().is_empty())
+            .ok_or_else(|| invalid(format!("tls.{name}"), why))
+    };
+    let files = || -> Result<PemFilePaths> {
         Ok(PemFilePaths {
-            ca: given("ca", ca)?,
-            cert: given("cert", cert)?,
-            key: given("key", key)?,
+            ca: required("ca", ca)?,
+            cert: required("cert", cert)?,
+            key: required("key", key)?,
         })
     };
     match mode.as_deref() {
@@ -203,15 +196,13 @@ pub(super) fn check_tls(raw: RawTls) -> Result<Tls> {
 
 /// Rejects [::] together with 0.0.0.0 on the same port: [::] includes IPv4, so binding both would fail.
 fn check_any_hosts(durus: &[DurusAddress]) -> Result<()> {
-    let tcp = |address: &DurusAddress| match address {
-        DurusAddress::Tcp(address) => {
-            host_and_port(address).map(|(host, port)| (host.to_string(), port))
-        }
+    let tcp = durus.iter().filter_map(|address| match address {
+        DurusAddress::Tcp(address) => host_and_port(address),
         _ => None,
-    };
-    let all: Vec<_> = durus.iter().filter_map(tcp).collect();
-    for (_, port) in all.iter().filter(|(host, _)| host == "::") {
-        if all.iter().any(|(host, other)| other == port && host == "0.0.0.0") {
+    });
+    let all: Vec<_> = tcp.collect();
+    for &(host, port) in &all {
+        if host == "::" && all.contains(&("0.0.0.0", port)) {
             let why =
                 format!("[::]:{port} accepts IPv4 connections as well: remove 0.0.0.0:{port}");
             return Err(invalid("listen.durus", why));
@@ -242,10 +233,8 @@ pub(super) fn check_unix(raw: RawUnix) -> Result<UnixSocketPermissions> {
 fn check_ctl(raw: RawCtl) -> Result<CtlSocketConfig> {
     let path = raw.socket.filter(|path| !path.as_os_str().is_empty());
     if path.as_ref().is_some_and(|path| !path.is_absolute()) {
-        return Err(invalid(
-            "ctl.socket",
-            "must be a path that begins with /, such as /run/packmaster/ctl.sock",
-        ));
+        let why = "must be a path that begins with /, such as /run/packmaster/ctl.sock";
+        return Err(invalid("ctl.socket", why));
     }
     let lists = [
         ("ctl.viewers", raw.viewers, Role::Viewer),
@@ -255,10 +244,8 @@ fn check_ctl(raw: RawCtl) -> Result<CtlSocketConfig> {
     let mut roles = Vec::new();
     for (key, groups, role) in lists {
         if groups.iter().any(|group| group.is_empty() || group.contains('\0')) {
-            return Err(invalid(
-                key,
-                "contains an entry that is neither the name nor the number of a group",
-            ));
+            let why = "contains an entry that is neither the name nor the number of a group";
+            return Err(invalid(key, why));
         }
         roles.extend(groups.into_iter().map(|group| (group, role)));
     }

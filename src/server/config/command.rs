@@ -58,10 +58,8 @@ fn examine(
     let table = super::file::read(file)?.parse::<toml::Table>().unwrap_or_default();
     if table.contains_key("nodes") && !table.contains_key("node") {
         let config = RawProxy::load(Some(file), overrides)?.check()?;
-        return Ok((
-            format!("a proxy for {}", config.nodes.join(", ")),
-            config.findings(&HostSystemFiles::this()),
-        ));
+        let what = format!("a proxy for {}", config.nodes.join(", "));
+        return Ok((what, config.findings(&HostSystemFiles::this())));
     }
     let config = Config::load(file, overrides)?;
     let me = config.me();

@@ -17,9 +17,8 @@ pub(crate) fn read(path: &Path) -> Result<String, ConfigError> {
     let file = std::fs::File::open(path).map_err(failed)?;
     file.take(BYTES_MAX + 1).read_to_end(&mut bytes).map_err(failed)?;
     if bytes.len() as u64 > BYTES_MAX {
-        return Err(failed(io::Error::other(
-            "it is larger than 1 MiB, the limit for a configuration file",
-        )));
+        let why = "it is larger than 1 MiB, the limit for a configuration file";
+        return Err(failed(io::Error::other(why)));
     }
     let text = String::from_utf8(bytes)
         .map_err(|_| failed(io::Error::other("it is not UTF-8 text: save it as UTF-8")))?;
@@ -47,14 +46,10 @@ pub fn addresses_in(path: &Path) -> Result<Vec<String>, ConfigError> {
         return Err(ConfigError::Invalid { key: "--config".into(), why });
     }
     let in_data = || Some(format!("{}/ctl.sock", text(table.get("data"))?));
-    let socket = within("ctl", "socket")
-        .or_else(in_data)
-        .and_then(|socket| std::fs::canonicalize(socket).ok());
-    Ok(socket
-        .map(|socket| socket.display().to_string())
-        .into_iter()
-        .chain(peer_addresses(&lists))
-        .collect())
+    let socket = within("ctl", "socket").or_else(in_data);
+    let socket = socket.and_then(|socket| std::fs::canonicalize(socket).ok());
+    let socket = socket.map(|socket| socket.display().to_string());
+    Ok(socket.into_iter().chain(peer_addresses(&lists)).collect())
 }
 
 #[cfg(test)]

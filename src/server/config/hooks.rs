@@ -36,7 +36,6 @@ pub struct Hook {
     pub retries: u8,
 }
 
-/// What a hook does: it runs a program, or posts to a URL.
 #[derive(Clone, Debug, PartialEq)]
 pub enum HookAction {
     Run { program: String, arguments: Vec<String> },
@@ -55,9 +54,8 @@ fn check_one(name: String, raw: RawHook) -> Result<Hook, ConfigError> {
         }
         (None, Some(url)) => {
             let url = Url::parse(&url).ok().filter(|url| ["http", "https"].contains(&url.scheme()));
-            HookAction::Post(
-                url.ok_or_else(|| wrong("give a url such as https://example.com/path"))?,
-            )
+            let why = "give a url such as https://example.com/path";
+            HookAction::Post(url.ok_or_else(|| wrong(why))?)
         }
         _ => {
             return Err(wrong(

@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use super::{Config, Tls, host_and_port};
 use crate::security::{PemFilePaths, Role};
 
-/// A problem of a configuration on this host.
+use HostConfigProblem::{Odd, Wrong};
+
 #[derive(Debug, PartialEq)]
 pub enum HostConfigProblem {
     /// The configuration cannot work, so the node does not start.
@@ -89,19 +90,19 @@ impl Config {
         let is_open = self.peer_port_is_open(host);
         let address = &self.listen.peer;
         match &self.tls {
-            Tls::Absent if is_open => found.push(HostConfigProblem::Wrong(format!(
+            Tls::Absent if is_open => found.push(Wrong(format!(
                 "listen.peer: other hosts can connect to {address}, and anyone who connects could read and destroy the \
                  database. Add [tls] to the configuration, with certificates from `packmaster cert` \
                  (guides/by-hand.md). If this network is protected in another way: --set tls.mode=unprotected"
             ))),
-            Tls::Unprotected if is_open => found.push(HostConfigProblem::Odd(format!(
+            Tls::Unprotected if is_open => found.push(Odd(format!(
                 "tls.mode: the peer port is unprotected: anyone who can connect to {address} can destroy this cluster. \
                  Allow only the members and administrators"
             ))),
             Tls::Absent | Tls::Unprotected => {}
             Tls::Both(files) => {
                 if is_open {
-                    found.push(HostConfigProblem::Odd(format!(
+                    found.push(Odd(format!(
                         "tls.mode: {address} still accepts connections without TLS, and anyone who can connect can \
                          destroy this cluster. When all nodes have [tls], set tls.mode to tls"
                     )));
@@ -115,56 +116,51 @@ impl Config {
     fn inspect_certificate(&self, files: &PemFilePaths, found: &mut Vec<HostConfigProblem>) {
         let keys = match files.load() {
             Ok(keys) => keys,
-            Err(error) => return found.push(HostConfigProblem::Wrong(format!("tls: {error}"))),
+            Err(error) => return found.push(Wrong(format!("tls: {error}"))),
         };
         let identity = &keys.identity;
         let me = &self.me().name;
         let cert = files.cert.display();
         if (identity.role, &identity.cluster, &identity.name) != (Role::Node, &self.cluster, me) {
-            found.push(HostConfigProblem::Wrong(format!(
+            found.push(Wrong(format!(
                 "tls.cert: {cert} is the certificate of {identity}, but this is node {me} of cluster {}. To issue the \
                  right certificate: packmaster cert node {me}",
                 self.cluster
             )));
         }
-        found.extend(
-            keys.expiry_warning()
-                .map(|warning| HostConfigProblem::Odd(format!("tls.cert: {cert} {warning}"))),
-        );
-        found.extend(
-            keys.unused_lists.iter().map(|list| HostConfigProblem::Odd(format!("tls.ca: {list}"))),
-        );
+        if let Some(warning) = keys.expiry_warning() {
+            found.push(Odd(format!("tls.cert: {cert} {warning}")));
+        }
+        found.extend(keys.unused_lists.iter().map(|list| Odd(format!("tls.ca: {list}"))));
     }
 
     fn inspect_directories(&self, host: &HostSystemFiles, found: &mut Vec<HostConfigProblem>) {
         let data = self.data.display();
         if let Some(point) = host.unmounted(&self.data) {
             let point = point.display();
-            found.push(HostConfigProblem::Wrong(format!(
+            found.push(Wrong(format!(
                 "data: {data} is on {point}, which is in /etc/fstab but not mounted: mount {point}"
             )));
         }
         if self.data.is_relative() {
-            found.push(HostConfigProblem::Odd(format!(
+            found.push(Odd(format!(
                 "data: {data} is a relative path, so it depends on the directory in which the node is started"
             )));
         }
         if let Some(file) = &self.log.file {
             if file.is_dir() {
-                found.push(HostConfigProblem::Wrong(format!(
-                    "log.file: {} is a directory: name a file in it",
-                    file.display()
-                )));
+                let file = file.display();
+                found.push(Wrong(format!("log.file: {file} is a directory: name a file in it")));
             }
             let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty());
             if let Some(dir) = dir.filter(|dir| !dir.is_dir()) {
                 let dir = dir.display();
-                found.push(HostConfigProblem::Wrong(format!(
+                found.push(Wrong(format!(
                     "log.file: there is no directory {dir}: create it, writable for the user that runs this node"
                 )));
             }
             if file.is_relative() {
-                found.push(HostConfigProblem::Odd(format!(
+                found.push(Odd(format!(
                     "log.file: {} is a relative path, so it depends on the directory in which the node is started",
                     file.display()
                 )));
@@ -173,23 +169,21 @@ impl Config {
     }
 
     fn inspect_addresses(&self, host: &HostSystemFiles, found: &mut Vec<HostConfigProblem>) {
-        let (Some((listens, port)), Some((_, told))) =
-            (host_and_port(&self.listen.peer), host_and_port(&self.me().peer))
-        else {
-            return;
-        };
-        if port != told {
-            found.push(HostConfigProblem::Odd(format!(
-                "listen.peer: this node listens on port {port}, but the other nodes connect to {told}: this only \
-                 works if something forwards the connections"
+        let Some((listens, port)) = host_and_port(&self.listen.peer) else { return };
+        let Some((_, advertised)) = host_and_port(&self.me().peer) else { return };
+        if port != advertised {
+            found.push(Odd(format!(
+                "listen.peer: this node listens on port {port}, but the other nodes connect to {advertised}: this \
+                 only works if something forwards the connections"
             )));
         }
-        for member in self.members.iter().filter(|member| member.id != self.node) {
+        let others = || self.members.iter().filter(|member| member.id != self.node);
+        for member in others() {
             let peer = &member.peer;
             let name = &member.name;
             let address = host_and_port(peer).and_then(|(host, _)| host.parse().ok());
             if address.is_some_and(|address| !self.listen.allow.peer.contains(address)) {
-                found.push(HostConfigProblem::Wrong(format!(
+                found.push(Wrong(format!(
                     "listen.allow.peer: does not contain the address of {name} ({peer}), so that node cannot connect: \
                      add the address"
                 )));
@@ -197,10 +191,9 @@ impl Config {
         }
         let is_remote =
             |address: &str| host_and_port(address).is_some_and(|(name, _)| !host.is_loopback(name));
-        let others = || self.members.iter().filter(|member| member.id != self.node);
         if host.is_loopback(listens) && others().any(|member| is_remote(&member.peer)) {
             let address = host.address_of(listens).map_or(String::new(), |ip| format!(" ({ip})"));
-            found.push(HostConfigProblem::Wrong(format!(
+            found.push(Wrong(format!(
                 "listen.peer: {listens}{address} is this host's loopback address, so members on other hosts cannot \
                  reach this node. (On Debian, /etc/hosts maps the host's own name to 127.0.1.1.) Set listen.peer to \
                  the host's address or to 0.0.0.0"

@@ -11,52 +11,40 @@ use super::{ConfigError, RawConfig, RawMember, host_and_port};
 pub(super) fn members(raw: &RawConfig) -> Result<Vec<RawMember>, ConfigError> {
     let Some(join) = &raw.join else {
         if raw.role.is_some() {
-            return Err(invalid(
-                "role",
-                "is used only with `join`: put it into this node's [[member]]",
-            ));
+            let why = "is used only with `join`: put it into this node's [[member]]";
+            return Err(invalid("role", why));
         }
-        return match raw.advertise {
-            None => Ok(raw.member.clone()),
-            Some(_) => Err(invalid(
-                "advertise",
-                "is used only with `join`: the list of members has this node's addresses",
-            )),
-        };
+        if raw.advertise.is_some() {
+            let why = "is used only with `join`: the list of members has this node's addresses";
+            return Err(invalid("advertise", why));
+        }
+        return Ok(raw.member.clone());
     };
     if !raw.member.is_empty() {
-        return Err(invalid(
-            "join",
-            "replaces the list of members: remove `join`, or all [[member]] tables",
-        ));
+        let why = "replaces the list of members: remove `join`, or all [[member]] tables";
+        return Err(invalid("join", why));
     }
     join.iter().try_for_each(|address| check_address("join", address))?;
     if let Some(role) = raw.role.as_ref().filter(|role| Role::from_name(role).is_none()) {
         return Err(invalid("role", format!("{role:?} is not one of voter, learner and witness")));
     }
     let own = |key: &str, listens: Option<&String>| {
-        let listens = listens.ok_or_else(|| {
-            invalid(key, "is missing: with `join`, name the addresses in [listen]")
-        })?;
+        let why = "is missing: with `join`, name the addresses in [listen]";
+        let listens = listens.ok_or_else(|| invalid(key, why))?;
         advertised(listens, raw.advertise.as_deref()).ok_or_else(|| {
-            invalid(
-                "advertise",
-                format!(
-                    "is missing: {key} is {listens}, so name the host at which others reach this \
-                node"
-                ),
-            )
+            let why = format!(
+                "is missing: {key} is {listens}, so name the host at which others reach this node"
+            );
+            invalid("advertise", why)
         })
     };
     let listen = &raw.listen;
     let durus = listen.durus.as_ref().and_then(|all| all.0.first());
+    let durus = durus.or(raw.listener.first().map(|listener| &listener.address));
     Ok(vec![RawMember {
         id: 1,
         name: raw.node.clone(),
-        durus: own(
-            "listen.durus",
-            durus.or(raw.listener.first().map(|listener| &listener.address)),
-        )?,
+        durus: own("listen.durus", durus)?,
         peer: own("listen.peer", listen.peer.as_ref())?,
         http: own("listen.http", listen.http.as_ref())?,
         priority: 0,

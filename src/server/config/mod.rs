@@ -47,7 +47,6 @@ pub use units::{ByteSize, DurationValue, OneOrMore};
 
 use crate::security::{PemFilePaths, Role};
 
-/// Why a configuration cannot be read or is not valid.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     #[error("cannot read the configuration {}: {source}", path.display())]
@@ -63,14 +62,14 @@ pub enum ConfigError {
 /// Shortens a message that quotes long input. The middle of a long line is left out, since the end has the reason.
 fn brief(text: &str) -> String {
     const KEPT: usize = 400;
-    let line = |line: &str| match (
-        line.char_indices().nth(KEPT / 2),
-        line.char_indices().nth_back(2 * KEPT),
-    ) {
-        (Some((head, _)), Some((tail, _))) if head < tail => {
-            format!("{}…{}", &line[..head], &line[tail..])
+    let line = |line: &str| {
+        let head = line.char_indices().nth(KEPT / 2);
+        match head.zip(line.char_indices().nth_back(2 * KEPT)) {
+            Some(((head, _), (tail, _))) if head < tail => {
+                format!("{}…{}", &line[..head], &line[tail..])
+            }
+            _ => line.to_owned(),
         }
-        _ => line.to_owned(),
     };
     text.lines().take(12).map(line).collect::<Vec<_>>().join("\n")
 }
@@ -103,7 +102,6 @@ pub struct Config {
     pub log: Log,
 }
 
-/// Addresses to listen on.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Listen {
     /// Empty only if there are `Config::listeners`. Sockets passed by systemd replace them.
@@ -176,7 +174,6 @@ pub struct Log {
     pub otlp: Option<Otlp>,
 }
 
-/// The format of the log's lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogFormat {
     /// For people.

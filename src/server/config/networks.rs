@@ -7,7 +7,6 @@ use ipnet::IpNet;
 use super::check::invalid;
 use super::{ConfigError, OneOrMore, RawAllow};
 
-/// The networks from which each port accepts connections.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct AllowedNetworksByPort {
     pub durus: Networks,
@@ -34,10 +33,8 @@ impl Networks {
     pub(super) fn check(key: &str, given: Option<OneOrMore>) -> Result<Networks, ConfigError> {
         let Some(OneOrMore(given)) = given else { return Ok(Networks(None)) };
         if given.is_empty() {
-            return Err(invalid(
-                key,
-                "is an empty list, so nobody could connect: remove it to allow everybody",
-            ));
+            let why = "is an empty list, so nobody could connect: remove it to allow everybody";
+            return Err(invalid(key, why));
         }
         Networks::listed(key, &given)
     }

@@ -22,12 +22,9 @@ pub(super) fn check(raw: &RawLog) -> Result<Option<Otlp>, ConfigError> {
             && url.username().is_empty()
             && url.password().is_none()
     };
-    let mut endpoint = Url::parse(text).ok().filter(is_usable).ok_or_else(|| {
-        invalid(
-            "log.otlp_endpoint",
-            "must be a URL without user and password, such as http://127.0.0.1:4318",
-        )
-    })?;
+    let why = "must be a URL without user and password, such as http://127.0.0.1:4318";
+    let endpoint = Url::parse(text).ok().filter(is_usable);
+    let mut endpoint = endpoint.ok_or_else(|| invalid("log.otlp_endpoint", why))?;
     if endpoint.path() == "/" {
         endpoint.set_path("/v1/traces");
     }

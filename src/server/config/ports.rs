@@ -43,37 +43,28 @@ pub(super) fn check_listeners(
         let key = |field: &str| format!("listener {:?}, {field}", raw.address);
         let address = check_durus(&key("address"), &raw.address)?;
         if plain.contains(&address) || all.iter().any(|other| other.address == address) {
-            return Err(invalid(
-                key("address"),
-                "listen.durus or another listener has the same address: remove one of the two",
-            ));
+            let why =
+                "listen.durus or another listener has the same address: remove one of the two";
+            return Err(invalid(key("address"), why));
         }
         if !matches!(address, DurusAddress::Tcp(_)) && (raw.tls.is_some() || raw.allow.is_some()) {
-            return Err(invalid(
-                key("address"),
-                "a Unix socket has neither `tls` nor `allow`: remove them, and see [listen.unix]",
-            ));
+            let why =
+                "a Unix socket has neither `tls` nor `allow`: remove them, and see [listen.unix]";
+            return Err(invalid(key("address"), why));
         }
         let allow = match raw.allow {
             None => allow.durus.clone(),
             given => Networks::check(&key("allow"), given)?,
         };
         let own = &raw.limits;
-        let bytes = raw.limits.transaction_bytes_max.map(|size| size.0);
-        let access = ListenerPolicy {
-            read_only: raw.read_only,
-            transaction_bytes_max: at_most(
-                key("limits.transaction_bytes_max"),
-                bytes,
-                limits.transaction_bytes_max,
-            )?,
-            bulk_oids_max: at_most(
-                key("limits.bulk_oids_max"),
-                own.bulk_oids_max,
-                limits.bulk_oids_max,
-            )?,
-        };
+        let bytes = own.transaction_bytes_max.map(|size| size.0);
+        let transaction_bytes_max =
+            at_most(key("limits.transaction_bytes_max"), bytes, limits.transaction_bytes_max)?;
+        let bulk_oids_max =
+            at_most(key("limits.bulk_oids_max"), own.bulk_oids_max, limits.bulk_oids_max)?;
         let clients_max = at_most(key("limits.clients_max"), own.clients_max, limits.clients_max)?;
+        let access =
+            ListenerPolicy { read_only: raw.read_only, transaction_bytes_max, bulk_oids_max };
         all.push(Listener { address, allow, access, clients_max, tls: raw.tls });
     }
     Ok(all)

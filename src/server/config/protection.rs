@@ -7,6 +7,7 @@ use std::path::Path;
 use packmaster_core::admin::certificate::{EXPIRES_SOON_DAYS, expiry_text};
 use packmaster_core::admin::shell::quoted;
 
+use super::HostConfigProblem::{Odd, Wrong};
 use super::{
     AllowedNetworksByPort, Config, DurusAddress, HostConfigProblem, HostSystemFiles, Listener, Tls,
     host_and_port,
@@ -18,11 +19,8 @@ impl Config {
         found.extend(all_exposed(&self.listen.durus, &self.listen.allow, &self.listeners, host));
         for listener in &self.listeners {
             if let Some(files) = &listener.tls {
-                found.extend(self.inspect_tls(
-                    &format!("listener \"{}\", tls", listener.address),
-                    files,
-                    AcceptedCallerKind::Clients,
-                ));
+                let key = format!("listener \"{}\", tls", listener.address);
+                found.extend(self.inspect_tls(&key, files, AcceptedCallerKind::Clients));
             }
         }
         if let Some(files) = &self.http.tls {
@@ -38,23 +36,20 @@ impl Config {
     ) -> Vec<HostConfigProblem> {
         let tls = match PortTls::open(files, callers, &self.cluster) {
             Ok(tls) => tls,
-            Err(error) => return vec![HostConfigProblem::Wrong(format!("{key}: {error}"))],
+            Err(error) => return vec![Wrong(format!("{key}: {error}"))],
         };
         let soon = Some(tls.days_left()).filter(|days| *days < EXPIRES_SOON_DAYS);
         let expiry = soon
             .map(|days| format!("{} {}: renew it", files.cert.display(), expiry_text(days, None)));
-        expiry
-            .into_iter()
-            .chain(tls.unused_lists())
-            .map(|text| HostConfigProblem::Odd(format!("{key}: {text}")))
-            .collect()
+        let warnings = expiry.into_iter().chain(tls.unused_lists());
+        warnings.map(|text| Odd(format!("{key}: {text}"))).collect()
     }
 
     pub(super) fn inspect_permissions(&self, found: &mut Vec<HostConfigProblem>) {
         let allows = |path: &Path, bits| path.metadata().is_ok_and(|meta| meta.mode() & bits != 0);
         if allows(&self.data, 0o077) {
             let data = quoted(&self.data.to_string_lossy());
-            found.push(HostConfigProblem::Odd(format!(
+            found.push(Odd(format!(
                 "data: other users have access to this directory: chmod 700 {data}"
             )));
         }
@@ -66,13 +61,11 @@ impl Config {
         for ca in authorities {
             if allows(ca, 0o002) {
                 let ca = quoted(&ca.to_string_lossy());
-                found.push(HostConfigProblem::Wrong(format!(
-                    "tls: every user can add a trusted CA: chmod o-w {ca}"
-                )));
+                found.push(Wrong(format!("tls: every user can add a trusted CA: chmod o-w {ca}")));
             }
             let key = ca.with_file_name("ca.key");
             if key.exists() {
-                found.push(HostConfigProblem::Odd(format!(
+                found.push(Odd(format!(
                     "tls: anyone who reads {} can issue certificates, and no node needs this file: move it to a safe \
                      machine",
                     key.display()
@@ -82,16 +75,17 @@ impl Config {
     }
 }
 
-/// Warns of Durus addresses that everybody can use.
 pub(super) fn all_exposed(
     plain: &[DurusAddress],
     allow: &AllowedNetworksByPort,
     listeners: &[Listener],
     host: &HostSystemFiles,
 ) -> Vec<HostConfigProblem> {
-    let plain = plain.iter().filter(|_| allow.durus.is_everybody());
-    let mut found: Vec<_> =
-        plain.filter_map(|address| exposed("listen.allow.durus", address, false, host)).collect();
+    let mut found = Vec::new();
+    if allow.durus.is_everybody() {
+        let key = "listen.allow.durus";
+        found.extend(plain.iter().filter_map(|address| exposed(key, address, false, host)));
+    }
     for listener in listeners {
         if listener.allow.is_everybody() && listener.tls.as_ref().is_none_or(|tls| tls.ca.is_none())
         {
@@ -117,7 +111,7 @@ fn exposed(
         "change all objects, and so run code in every client"
     };
     (!host.is_loopback(name)).then(|| {
-        HostConfigProblem::Odd(format!(
+        Odd(format!(
             "{key}: is missing, so anyone who reaches {address} can {can}. List the networks of your applications, \
              such as [\"10.0.0.0/24\"]"
         ))

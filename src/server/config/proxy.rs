@@ -26,7 +26,7 @@ const SNAPSHOT_READS_MAX: Duration = Duration::from_secs(24 * 3600);
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RawProxy {
-    #[serde(deserialize_with = "super::units::list")]
+    #[serde(deserialize_with = "super::units::deserialize_list")]
     pub nodes: Vec<String>,
     pub members_file: Option<PathBuf>,
     pub cluster: Option<String>,
@@ -83,28 +83,11 @@ impl RawProxy {
 
     pub fn check(mut self) -> Result<ProxyConfig, ConfigError> {
         self.nodes = super::peer_addresses(&self.nodes);
-        if self.nodes.is_empty() {
-            return Err(invalid(
-                "nodes",
-                "is missing: name the peer addresses of all nodes, such as --nodes db1:3972,db2:3972,db3:3972",
-            ));
-        }
-        for (nth, address) in self.nodes.iter().enumerate() {
-            check_address("nodes", address).map_err(|_| {
-                invalid(
-                    "nodes",
-                    format!("{address:?} is not a peer address: write HOST:PORT, such as db1:3972"),
-                )
-            })?;
-            if self.nodes[..nth].contains(address) {
-                return Err(invalid("nodes", format!("{address} is in the list twice")));
-            }
-        }
+        check_node_addresses(&self.nodes)?;
         if self.members_file.as_ref().is_some_and(|path| path.file_name().is_none()) {
-            return Err(invalid(
-                "members_file",
-                "is not the path of a file: write one such as /var/lib/packmaster-proxy/members",
-            ));
+            let why =
+                "is not the path of a file: write one such as /var/lib/packmaster-proxy/members";
+            return Err(invalid("members_file", why));
         }
         let of_nodes = [
             ("listen.peer", self.listen.peer.is_some()),
@@ -119,17 +102,13 @@ impl RawProxy {
         }
         let max_staleness = self.max_staleness.map(|span| span.0).filter(|time| !time.is_zero());
         if max_staleness > Some(STALENESS_MAX) {
-            return Err(invalid(
-                "max_staleness",
-                "is longer than an hour: write a time such as \"100ms\", or \"0s\" to turn local reads off",
-            ));
+            let why = "is longer than an hour: write a time such as \"100ms\", or \"0s\" to turn local reads off";
+            return Err(invalid("max_staleness", why));
         }
         let snapshot_reads = self.snapshot_reads.map(|span| span.0).filter(|time| !time.is_zero());
         if snapshot_reads > Some(SNAPSHOT_READS_MAX) {
-            return Err(invalid(
-                "snapshot_reads",
-                "is longer than a day: write a time such as \"10min\", or \"0s\" to turn snapshot reads off",
-            ));
+            let why = "is longer than a day: write a time such as \"10min\", or \"0s\" to turn snapshot reads off";
+            return Err(invalid("snapshot_reads", why));
         }
         self.limits.clients_max.get_or_insert(CLIENTS_MAX);
         let limits = check_limits(self.limits, 1 + self.nodes.len())?;
@@ -160,6 +139,24 @@ impl RawProxy {
             log: check_log(self.log)?,
         })
     }
+}
+
+fn check_node_addresses(nodes: &[String]) -> Result<(), ConfigError> {
+    if nodes.is_empty() {
+        let why = "is missing: name the peer addresses of all nodes, such as --nodes db1:3972,db2:3972,db3:3972";
+        return Err(invalid("nodes", why));
+    }
+    for (nth, address) in nodes.iter().enumerate() {
+        if check_address("nodes", address).is_err() {
+            let why =
+                format!("{address:?} is not a peer address: write HOST:PORT, such as db1:3972");
+            return Err(invalid("nodes", why));
+        }
+        if nodes[..nth].contains(address) {
+            return Err(invalid("nodes", format!("{address} is in the list twice")));
+        }
+    }
+    Ok(())
 }
 
 impl ProxyConfig {

@@ -24,7 +24,7 @@ pub struct RawConfig {
     pub cluster: String,
     pub node: String,
     pub data: PathBuf,
-    #[serde(default, deserialize_with = "super::units::list")]
+    #[serde(default, deserialize_with = "super::units::deserialize_list")]
     pub join: Option<Vec<String>>,
     pub advertise: Option<String>,
     pub role: Option<String>,
@@ -187,7 +187,6 @@ impl RawConfig {
         parse(text, origin, overrides)
     }
 
-    /// Gives the usual ports to hosts that are named without one.
     pub(super) fn with_ports(mut self) -> RawConfig {
         let complete = |address: &mut String, port| *address = with_port(address, port);
         for RawMember { durus, peer, http, .. } in &mut self.member {
@@ -197,11 +196,8 @@ impl RawConfig {
         }
         let RawListen { durus, peer, http, .. } = &mut self.listen;
         let listeners = self.listener.iter_mut().map(|listener| &mut listener.address);
-        durus
-            .iter_mut()
-            .flat_map(|all| &mut all.0)
-            .chain(listeners)
-            .for_each(|address| complete(address, DURUS_PORT));
+        let durus = durus.iter_mut().flat_map(|all| &mut all.0);
+        durus.chain(listeners).for_each(|address| complete(address, DURUS_PORT));
         self.join.iter_mut().flatten().chain(peer).for_each(|address| complete(address, PEER_PORT));
         http.iter_mut().for_each(|address| complete(address, HTTP_PORT));
         self
@@ -234,12 +230,10 @@ pub(super) fn parse<T: DeserializeOwned>(
     // Convert through text, since `Table::try_into` would compile a second deserializer for every type above.
     let text = table.to_string();
     let read = DeTable::parse(&text).and_then(|table| T::deserialize(Deserializer::from(table)));
-    read.map_err(|error| ConfigError::Syntax {
-        origin: format!(
-            "{origin}, with {}",
-            Vec::from_iter(overrides.iter().map(|given| public_override(given))).join(", ")
-        ),
-        message: error.to_string(),
+    read.map_err(|error| {
+        let overrides = Vec::from_iter(overrides.iter().map(|given| public_override(given)));
+        let origin = format!("{origin}, with {}", overrides.join(", "));
+        ConfigError::Syntax { origin, message: error.to_string() }
     })
 }
 

@@ -2,7 +2,6 @@
 //!
 //! The output has passed the same checks as any configuration. The command changes nothing on the disk.
 
-use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
 use super::check::invalid;
@@ -13,8 +12,8 @@ use super::{
 use crate::system::normalised;
 
 /// The defaults of a stock Durus server.
-const HOST: &str = "127.0.0.1";
-const PORT: u16 = 2972;
+const DEFAULT_HOST: &str = "127.0.0.1";
+const DEFAULT_PORT: u16 = 2972;
 /// Distances of the other ports from the Durus port, as in the playground.
 const PEER_PLUS: u16 = 1000;
 const HTTP_PLUS: u16 = 2000;
@@ -36,10 +35,10 @@ pub struct SingleNodeArgs {
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
     /// Host to listen on; ::1 and :: are IPv6
-    #[arg(long, default_value = HOST)]
+    #[arg(long, default_value = DEFAULT_HOST)]
     pub host: String,
     /// Port to listen on
-    #[arg(long, default_value_t = PORT, value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(long, default_value_t = DEFAULT_PORT, value_parser = clap::value_parser!(u16).range(1..))]
     pub port: u16,
     /// A Unix socket instead of host and port: its path, or @NAME for an abstract one; can be repeated
     #[arg(long, value_name = "ADDRESS", conflicts_with = "host")]
@@ -77,25 +76,16 @@ pub fn write(options: &SingleNodeArgs) -> Result<String, ConfigError> {
     let given = options.file.clone().unwrap_or_default();
     let text = raw.to_toml();
     let checked = Config::parse(&text, "the options", &[])?;
-    let mut out = String::new();
-    let _ = writeln!(
-        out,
-        "# A single packmaster node, instead of `durus -s --file {}`.",
-        given.display()
-    );
-    out += "# `packmaster config example` explains all keys.\n";
-    let _ = match &checked.import {
-        Some(file) => writeln!(
-            out,
-            "# {} is copied when the data directory is new, and never changed.",
-            file.display()
-        ),
-        None => {
-            writeln!(out, "# {} does not exist: the node starts empty.", given.display())
-        }
+    let given = given.display();
+    let start = match checked.import.as_deref().map(Path::display) {
+        Some(file) => format!("{file} is copied when the data directory is new, and never changed"),
+        None => format!("{given} does not exist: the node starts empty"),
     };
-    out.push('\n');
-    Ok(out + &text)
+    Ok(format!(
+        "# A single packmaster node, instead of `durus -s --file {given}`.\n\
+         # `packmaster config example` explains all keys.\n\
+         # {start}.\n\n{text}"
+    ))
 }
 
 /// The configuration that these options describe, before its checks.
@@ -110,7 +100,7 @@ pub fn raw(options: &SingleNodeArgs) -> Result<RawConfig, ConfigError> {
         let why =
             || format!("port {} + {plus} is above 65535: give --{key} HOST:PORT", options.port);
         let port = options.port.checked_add(plus).ok_or_else(|| invalid(key, why()));
-        port.map(|port| format!("{HOST}:{port}"))
+        port.map(|port| format!("{DEFAULT_HOST}:{port}"))
     };
     let durus = if options.address.is_empty() {
         vec![tcp(&options.host, options.port)]

@@ -23,7 +23,7 @@ pub struct DurationValue(pub Duration);
 pub struct OneOrMore(pub Vec<String>);
 
 /// Reads a list that is written as [`OneOrMore`].
-pub(super) fn list<'de, D: Deserializer<'de>, T: From<Vec<String>>>(
+pub(super) fn deserialize_list<'de, D: Deserializer<'de>, T: From<Vec<String>>>(
     from: D,
 ) -> Result<T, D::Error> {
     OneOrMore::deserialize(from).map(|list| list.0.into())
