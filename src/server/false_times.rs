@@ -27,7 +27,8 @@ pub const FUTURE_US: u64 = 30_000_000;
 const LOOK_AHEAD_US: u64 = 3_600_000_000;
 const STEP_BYTES: u64 = 1 << 20;
 
-/// The state at the wanted time is unknown: it is the state after one of the transactions from `first` to `last`.
+/// The state at the wanted time is unknown: it is the state after one of the transactions from `first_candidate_seq` to
+/// `last_candidate_seq`.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the state at that time is unknown: either the commits from then on have timestamps from a wrong clock ({time}), \
@@ -42,7 +43,6 @@ pub struct UntrustedTimesError {
     false_us: u64,
 }
 
-/// The seq and the timestamp of a transaction.
 #[derive(Clone, Copy, Default)]
 struct TransactionTime {
     seq: u64,
@@ -56,13 +56,13 @@ struct TimeChecker {
     /// By how much the end of the file is in the future, if it is.
     ahead_us: Option<u64>,
     previous: TransactionTime,
-    /// The objects that were stored at the time of `previous`.
+    /// The objects that were stored at the time of `previous_transaction`.
     stored: BTreeSet<Oid>,
-    /// The seq of the transaction whose time `previous` has inherited; None unless `previous` was held back.
+    /// The seq of the transaction whose time `previous_transaction` has inherited; None unless `previous_transaction`
+    /// was held back.
     held_since: Option<u64>,
-    /// The last transaction before the most recent pause that is as long as `ahead_us`.
+    /// The last transaction before the most recent pause that is as long as `end_in_future_by_us`.
     before_jump: Option<TransactionTime>,
-    /// The transactions before and after the wanted time.
     neighbours: Option<(TransactionTime, TransactionTime)>,
     found: Option<UntrustedTimesError>,
     is_done: bool,
@@ -75,7 +75,10 @@ impl TimeChecker {
         if pause_us > 0 {
             self.stored.clear();
         }
-        let is_repeated = oids.filter(|oid| !self.stored.insert(*oid)).count() > 0;
+        let mut is_repeated = false;
+        for oid in oids {
+            is_repeated |= !self.stored.insert(oid);
+        }
         let is_held = is_repeated || is_marked_false(previous.time_us, this.time_us);
         if self.ahead_us.is_some_and(|ahead_us| pause_us >= ahead_us) {
             self.before_jump = Some(previous);
@@ -84,7 +87,7 @@ impl TimeChecker {
             self.neighbours = Some((previous, this));
             self.found = self.held_before(previous, this.time_us);
         }
-        let still_held = self.held_since.filter(|_| pause_us <= 1);
+        let still_held = if pause_us <= 1 { self.held_since } else { None };
         self.held_since = still_held.or(is_held.then_some(previous.seq));
         let Some((before, after)) = self.neighbours else { return };
         let gap_us = after.time_us - before.time_us;
@@ -100,9 +103,9 @@ impl TimeChecker {
 
     /// Commits that were held back may have been made at any time until the next one, which is at `next_us`.
     fn held_before(&self, last: TransactionTime, next_us: u64) -> Option<UntrustedTimesError> {
-        let first =
-            self.held_since.filter(|_| next_us.saturating_sub(last.time_us) > TOLERANCE_US)?;
-        Some(UntrustedTimesError { first, last: last.seq, false_us: last.time_us })
+        let error =
+            UntrustedTimesError { first: self.held_since?, last: last.seq, false_us: last.time_us };
+        (next_us.saturating_sub(last.time_us) > TOLERANCE_US).then_some(error)
     }
 
     fn verdict(self, now_us: u64) -> Option<UntrustedTimesError> {
@@ -111,11 +114,8 @@ impl TimeChecker {
             // If no clock jump was found in this file, all its timestamps count as too far ahead.
             let trusted = self.before_jump.unwrap_or_default();
             if trusted.time_us <= self.wanted_us {
-                return Some(UntrustedTimesError {
-                    first: trusted.seq,
-                    last: last.seq,
-                    false_us: last.time_us,
-                });
+                let first = trusted.seq;
+                return Some(UntrustedTimesError { first, last: last.seq, false_us: last.time_us });
             }
         }
         match self.neighbours {

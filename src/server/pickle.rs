@@ -18,7 +18,6 @@ const TEXT_MAX: usize = 4 << 20;
 /// them.
 pub type Id = usize;
 
-/// A value in a parsed pickle.
 enum Value {
     /// A number or the name of an import, as Python writes it.
     Plain(String),
@@ -103,57 +102,6 @@ impl Reader {
                 self.stack.push(None);
                 return Some(());
             }
-            b'N' => Value::Plain("None".to_owned()),
-            0x88 => Value::Plain("True".to_owned()),
-            0x89 => Value::Plain("False".to_owned()),
-            b'I' => Value::Plain(match input.line()?.as_str() {
-                "00" => "False".to_owned(),
-                "01" => "True".to_owned(),
-                number => number.to_owned(),
-            }),
-            b'F' => Value::Plain(input.line()?),
-            b'L' => Value::Plain(input.line()?.trim_end_matches('L').to_owned()),
-            b'K' => Value::Plain(input.little(1)?.to_string()),
-            b'M' => Value::Plain(input.little(2)?.to_string()),
-            b'J' => Value::Plain((input.little(4)? as u32 as i32).to_string()),
-            0x8a => Value::Plain(long(input.sized(1)?)),
-            0x8b => Value::Plain(long(input.sized(4)?)),
-            b'G' => {
-                let bits = input.take(8)?.iter().fold(0, |n, byte| n << 8 | u64::from(*byte));
-                Value::Plain(format!("{:?}", f64::from_bits(bits)))
-            }
-            b'T' => Value::Text(input.sized(4)?.to_vec()),
-            b'U' => Value::Text(input.sized(1)?.to_vec()),
-            b'X' => self.unicode(input.sized(4)?),
-            0x8c => self.unicode(input.sized(1)?),
-            0x8d => self.unicode(input.sized(8)?),
-            b'V' => Value::Text(input.line()?.into_bytes()),
-            b'S' => Value::Plain(input.line()?),
-            b'C' => Value::Bytes(input.sized(1)?.to_vec()),
-            b'B' => Value::Bytes(input.sized(4)?.to_vec()),
-            0x8e | 0x96 => Value::Bytes(input.sized(8)?.to_vec()),
-            b'c' => Value::Plain(format!("{}.{}", input.line()?, input.line()?)),
-            0x93 => {
-                let name = self.pop()?;
-                let module = self.pop()?;
-                let word = |id| self.text(id).trim_matches('\'').to_owned();
-                Value::Plain(format!("{}.{}", word(module), word(name)))
-            }
-            b']' => Value::List(Vec::new()),
-            b')' => Value::Tuple(Vec::new()),
-            b'}' => Value::Dict(Vec::new()),
-            0x8f => Value::Set(Vec::new()),
-            b'l' => Value::List(self.pop_to_mark()?),
-            b't' => Value::Tuple(self.pop_to_mark()?),
-            0x91 => Value::Set(self.pop_to_mark()?),
-            b'd' => Value::Dict(pairs(self.pop_to_mark()?)),
-            0x85..=0x87 => {
-                let mut values = Vec::new();
-                for _ in 0x84..opcode {
-                    values.insert(0, self.pop()?);
-                }
-                Value::Tuple(values)
-            }
             b'0' => return self.stack.pop().map(drop),
             b'1' => return self.pop_to_mark().map(drop),
             b'2' => return self.push(self.top()?),
@@ -173,27 +121,6 @@ impl Reader {
             b'u' => {
                 let values = self.pop_to_mark()?;
                 return self.put(pairs(values));
-            }
-            b'R' | 0x81 => {
-                let with = self.pop()?;
-                let made_by = self.pop()?;
-                self.object(made_by, with)
-            }
-            0x92 => {
-                let named = self.pop()?;
-                let with = self.pop()?;
-                let made_by = self.pop()?;
-                Value::Object { made_by, with: vec![with, named], states: Vec::new() }
-            }
-            b'o' => {
-                let mut with = self.pop_to_mark()?;
-                let made_by = (!with.is_empty()).then(|| with.remove(0))?;
-                Value::Object { made_by, with, states: Vec::new() }
-            }
-            b'i' => {
-                let made_by = Value::Plain(format!("{}.{}", input.line()?, input.line()?));
-                let with = self.pop_to_mark()?;
-                Value::Object { made_by: self.keep(made_by), with, states: Vec::new() }
             }
             b'b' => {
                 let state = self.pop()?;
@@ -226,10 +153,92 @@ impl Reader {
                 };
                 return self.push(*self.memo.get(&place)?);
             }
-            _ => return None,
+            b'R' | b'o' | b'i' | 0x81 | 0x92 => self.read_object(opcode, input)?,
+            _ => self.read_value(opcode, input)?,
         };
         let id = self.keep(value);
         self.push(id)
+    }
+
+    fn read_value(&mut self, opcode: u8, input: &mut ByteCursor<'_>) -> Option<Value> {
+        Some(match opcode {
+            b'N' => Value::Plain("None".to_owned()),
+            0x88 => Value::Plain("True".to_owned()),
+            0x89 => Value::Plain("False".to_owned()),
+            b'I' => Value::Plain(match input.line()?.as_str() {
+                "00" => "False".to_owned(),
+                "01" => "True".to_owned(),
+                number => number.to_owned(),
+            }),
+            b'F' => Value::Plain(input.line()?),
+            b'L' => Value::Plain(input.line()?.trim_end_matches('L').to_owned()),
+            b'K' => Value::Plain(input.little(1)?.to_string()),
+            b'M' => Value::Plain(input.little(2)?.to_string()),
+            b'J' => Value::Plain((input.little(4)? as u32 as i32).to_string()),
+            0x8a => Value::Plain(long(input.sized(1)?)),
+            0x8b => Value::Plain(long(input.sized(4)?)),
+            b'G' => Value::Plain(format!("{:?}", f64::from_bits(input.little(8)?.swap_bytes()))),
+            b'T' => Value::Text(input.sized(4)?.to_vec()),
+            b'U' => Value::Text(input.sized(1)?.to_vec()),
+            b'X' => self.unicode(input.sized(4)?),
+            0x8c => self.unicode(input.sized(1)?),
+            0x8d => self.unicode(input.sized(8)?),
+            b'V' => Value::Text(input.line()?.into_bytes()),
+            b'S' => Value::Plain(input.line()?),
+            b'C' => Value::Bytes(input.sized(1)?.to_vec()),
+            b'B' => Value::Bytes(input.sized(4)?.to_vec()),
+            0x8e | 0x96 => Value::Bytes(input.sized(8)?.to_vec()),
+            b'c' => Value::Plain(format!("{}.{}", input.line()?, input.line()?)),
+            0x93 => {
+                let name = self.pop()?;
+                let module = self.pop()?;
+                let word = |id| self.text(id).trim_matches('\'').to_owned();
+                Value::Plain(format!("{}.{}", word(module), word(name)))
+            }
+            b']' => Value::List(Vec::new()),
+            b')' => Value::Tuple(Vec::new()),
+            b'}' => Value::Dict(Vec::new()),
+            0x8f => Value::Set(Vec::new()),
+            b'l' => Value::List(self.pop_to_mark()?),
+            b't' => Value::Tuple(self.pop_to_mark()?),
+            0x91 => Value::Set(self.pop_to_mark()?),
+            b'd' => Value::Dict(pairs(self.pop_to_mark()?)),
+            0x85..=0x87 => {
+                let mut values = Vec::new();
+                for _ in 0x84..opcode {
+                    values.insert(0, self.pop()?);
+                }
+                Value::Tuple(values)
+            }
+            _ => return None,
+        })
+    }
+
+    fn read_object(&mut self, opcode: u8, input: &mut ByteCursor<'_>) -> Option<Value> {
+        Some(match opcode {
+            b'R' | 0x81 => {
+                let with = self.pop()?;
+                let made_by = self.pop()?;
+                self.object(made_by, with)
+            }
+            0x92 => {
+                let named = self.pop()?;
+                let with = self.pop()?;
+                let made_by = self.pop()?;
+                Value::Object { made_by, with: vec![with, named], states: Vec::new() }
+            }
+            b'o' => {
+                let mut with = self.pop_to_mark()?;
+                let made_by = (!with.is_empty()).then(|| with.remove(0))?;
+                Value::Object { made_by, with, states: Vec::new() }
+            }
+            b'i' => {
+                let made_by = Value::Plain(format!("{}.{}", input.line()?, input.line()?));
+                let with = self.pop_to_mark()?;
+                Value::Object { made_by: self.keep(made_by), with, states: Vec::new() }
+            }
+            _ => return None,
+        })
     }
 
     fn unicode(&mut self, text: &[u8]) -> Value {
@@ -320,7 +329,10 @@ impl Reader {
     fn encoded(&self, made_by: Id, with: &[Id]) -> Option<Vec<u8>> {
         let Value::Plain(name) = &self.values[made_by] else { return None };
         let Value::Text(text) = &self.values[*with.first()?] else { return None };
-        let text = std::str::from_utf8(text).ok().filter(|_| name == "_codecs.encode")?;
+        if name != "_codecs.encode" {
+            return None;
+        }
+        let text = std::str::from_utf8(text).ok()?;
         text.chars().map(|c| u8::try_from(u32::from(c)).ok()).collect()
     }
 
@@ -436,8 +448,7 @@ fn pairs(values: Vec<Id>) -> Vec<(Id, Id)> {
 fn long(bytes: &[u8]) -> String {
     let negative = bytes.last().is_some_and(|byte| byte & 0x80 != 0);
     match bytes.len() {
-        0 => "0".to_owned(),
-        1..=16 => {
+        0..=16 => {
             let fill = if negative { -1 } else { 0 };
             let number = bytes.iter().rev().fold(fill, |n: i128, byte| n << 8 | i128::from(*byte));
             number.to_string()

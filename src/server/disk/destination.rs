@@ -39,14 +39,13 @@ pub fn names_directory(path: &Path) -> bool {
 /// often a share that is not mounted.
 pub fn check_local(path: &Path) -> Result<()> {
     let text = path.to_string_lossy();
-    let first = text.split('/').next().unwrap_or_default();
     if looks_remote(&text) {
         bail!(
             "{text} looks like a URL or a path on another host, and only a path on this host works here: mount that \
              place, or write ./{text} if you mean a local name"
         );
     }
-    if first == "~" {
+    if text.split('/').next() == Some("~") {
         bail!("{text} begins with a ~ that the shell has not expanded: write the whole path");
     }
     let dir = parent(path);

@@ -11,7 +11,6 @@ use sha1::{Digest, Sha1};
 const PIECE: usize = 256 << 10;
 const WAITING_MAX: usize = 16;
 
-/// A command for the hashing thread: add bytes, or send the hash back.
 enum HashThreadCommand {
     Update(Vec<u8>),
     Hash(Sender<Chain>),
@@ -21,7 +20,6 @@ enum HashThreadCommand {
 pub struct HashBehind {
     gathered: Vec<u8>,
     tasks: SyncSender<HashThreadCommand>,
-    /// Buffers that have been hashed and can be reused.
     free: Receiver<Vec<u8>>,
 }
 

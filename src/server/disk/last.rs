@@ -1,7 +1,7 @@
 //! Reads the last transaction of a chained file from its final bytes alone. Nothing is verified.
 
 use packmaster_core::replica::{FileOffer, Source, SourceError};
-use packmaster_core::shelf::{CHAIN_RECORD_LEN, SEAL_RECORD_LEN, parse_chain_record};
+use packmaster_core::shelf::{CHAIN_RECORD_LEN, SEAL_RECORD_LEN, TxMeta, parse_chain_record};
 use packmaster_core::types::{Chain, Epoch, Seq};
 
 /// The last transaction of a file. Values are ordered so that the later of two states of a database is greater.
@@ -28,13 +28,8 @@ impl LastTransaction {
         read(offset, &mut end)?;
         Ok([SEAL_RECORD_LEN, CHAIN_RECORD_LEN].into_iter().find_map(|record_len| {
             let (meta, chain) = parse_chain_record(&end[end.len() - record_len..]).ok()?;
-            Some(LastTransaction {
-                epoch: meta.epoch,
-                seq: meta.seq,
-                time_us: meta.time_us,
-                len,
-                chain,
-            })
+            let TxMeta { epoch, seq, time_us, .. } = meta;
+            Some(LastTransaction { epoch, seq, time_us, len, chain })
         }))
     }
 

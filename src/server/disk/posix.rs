@@ -53,13 +53,11 @@ const LARGE_BYTES: u64 = 16 << 20;
 pub struct PosixDisk {
     root: PathBuf,
     read_only: bool,
-    /// Created files are written on threads of their own.
     writes_behind: bool,
     rules: CreationPermissions,
     shared: Arc<SharedDiskState>,
 }
 
-/// How files and directories are created.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum CreationPermissions {
     Umask,
@@ -75,7 +73,6 @@ struct SharedDiskState {
     root: PathBuf,
     owner: super::owner::DirectorySwapGuard,
     table: Mutex<OpenFilesAndDirtyDirs>,
-    /// Signals that a file in the table was closed.
     closed: Condvar,
     /// Locked while directories are synced. Contains the first error: after that, nothing is known about any directory.
     syncing: Mutex<Option<String>>,
@@ -84,7 +81,6 @@ struct SharedDiskState {
     hook: std::sync::OnceLock<tests::Hook>,
 }
 
-/// The open files of a disk, and its directories that need a sync.
 #[derive(Default)]
 struct OpenFilesAndDirtyDirs {
     /// Open files by device and inode, until they are closed.
@@ -110,13 +106,8 @@ impl PosixDisk {
     pub fn new(root: impl Into<PathBuf>) -> PosixDisk {
         let root: PathBuf = root.into();
         let shared = Arc::new(SharedDiskState { root: root.clone(), ..SharedDiskState::default() });
-        PosixDisk {
-            root,
-            read_only: false,
-            writes_behind: false,
-            rules: CreationPermissions::Umask,
-            shared,
-        }
+        let rules = CreationPermissions::Umask;
+        PosixDisk { root, read_only: false, writes_behind: false, rules, shared }
     }
 
     /// Only this user can use files and directories that are created from now on, whatever the umask permits.
@@ -161,7 +152,7 @@ impl PosixDisk {
     /// Locks the directory for this process. If another process uses it, this is an error.
     pub fn lock(&self) -> Result<DirLock, DiskError> {
         let path = self.path("lock", LOCK)?;
-        let file = self.new_file().open(&path).map_err(failed("lock", &self.root.join(LOCK)))?;
+        let file = self.new_file().open(&path).map_err(failed("lock", &path))?;
         flock(&file, &path, "another packmaster node runs in this directory")?;
         Ok(DirLock { file })
     }
@@ -169,25 +160,26 @@ impl PosixDisk {
     fn path(&self, verb: &'static str, name: &str) -> Result<PathBuf, DiskError> {
         let plain = Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));
         if name.is_empty() || !plain {
-            return Err(failed(verb, &self.root.join(name))(io::Error::new(
+            let why = io::Error::new(
                 io::ErrorKind::InvalidInput,
                 "the name leads out of the data directory",
-            )));
+            );
+            return Err(failed(verb, &self.root.join(name))(why));
         }
         Ok(self.root.join(name))
     }
 
     /// The path of a name that will be changed. Fails if read-only, and creates the directories in `name`. After the
-    /// change, `changed` must be called.
+    /// change, `mark_parent_dirs_dirty` must be called.
     fn path_to_change(&self, verb: &'static str, name: &str) -> Result<PathBuf, DiskError> {
         if self.read_only {
             let why = io::Error::new(io::ErrorKind::ReadOnlyFilesystem, "opened for reading only");
             return Err(failed(verb, &self.root.join(name))(why));
         }
         let path = self.path(verb, name)?;
-        self.keep_root().map_err(failed(verb, &self.root.join(name)))?;
+        self.keep_root().map_err(failed(verb, &path))?;
         if let Some(parent) = path.parent().filter(|parent| *parent != self.root) {
-            self.make_dirs(parent).map_err(failed(verb, &self.root.join(name)))?;
+            self.make_dirs(parent).map_err(failed(verb, &path))?;
         }
         Ok(path)
     }
@@ -224,7 +216,8 @@ impl PosixDisk {
 
     /// The handle for a newly opened file: an existing one for the same inode, or this one after it was locked.
     fn handle(&self, name: &str, file: File, empty: bool) -> Result<Arc<dyn DiskFile>, DiskError> {
-        let meta = file.metadata().map_err(failed("open", &self.root.join(name)))?;
+        let path = self.root.join(name);
+        let meta = file.metadata().map_err(failed("open", &path))?;
         let key = (meta.dev(), meta.ino());
         let mut table = self.shared.table();
         let inner = loop {
@@ -245,23 +238,22 @@ impl PosixDisk {
         };
         drop(table);
         if empty {
-            inner.file().set_len(0).map_err(failed("create", &self.root.join(name)))?;
+            inner.file().set_len(0).map_err(failed("create", &path))?;
             if self.rules == CreationPermissions::Copies {
                 // Restrict the mode even if an interrupted run has left the file, since its content will be a new copy.
-                private::restrict(&inner.file(), private::parent(&self.root.join(name)));
+                private::restrict(&inner.file(), private::parent(&path));
             }
         }
-        Ok(Arc::new(PosixFile { name: name.to_string(), path: self.root.join(name), inner }))
+        Ok(Arc::new(PosixFile { name: name.to_string(), path, inner }))
+    }
+
+    fn may_ignore_error(&self, error: &io::Error) -> bool {
+        self.rules == CreationPermissions::Copies && private::is_unsupported(error)
     }
 
     fn lock_file(&self, file: &File, name: &str) -> Result<(), DiskError> {
         match flock(file, &self.root.join(name), "another process has it open for writing") {
-            Err(DiskError::Io { source, .. })
-                if self.rules == CreationPermissions::Copies
-                    && private::is_unsupported(&source) =>
-            {
-                Ok(())
-            }
+            Err(DiskError::Io { source, .. }) if self.may_ignore_error(&source) => Ok(()),
             locked => locked,
         }
     }
@@ -270,11 +262,7 @@ impl PosixDisk {
     fn sync_one_dir(&self, dir: &Path) -> Result<(), (bool, io::Error)> {
         let dir = File::open(dir).map_err(|error| (false, error))?;
         match dir.sync_all() {
-            Err(error)
-                if self.rules == CreationPermissions::Copies && private::is_unsupported(&error) =>
-            {
-                Ok(())
-            }
+            Err(error) if self.may_ignore_error(&error) => Ok(()),
             synced => synced.map_err(|error| (true, error)),
         }
     }
@@ -305,12 +293,8 @@ impl PosixDisk {
 impl Disk for PosixDisk {
     fn open(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
         let path = self.path("open", name)?;
-        let file = OpenOptions::new()
-            .read(true)
-            .write(!self.read_only)
-            .open(path)
-            .map_err(failed("open", &self.root.join(name)))?;
-        self.handle(name, file, false)
+        let file = OpenOptions::new().read(true).write(!self.read_only).open(&path);
+        self.handle(name, file.map_err(failed("open", &path))?, false)
     }
 
     fn create(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
@@ -318,8 +302,7 @@ impl Disk for PosixDisk {
         // An existing file is emptied only after it was locked.
         let file = self.new_file().read(true).open(&path);
         self.changed(&path);
-        let file =
-            self.handle(name, file.map_err(failed("create", &self.root.join(name)))?, true)?;
+        let file = self.handle(name, file.map_err(failed("create", &path))?, true)?;
         Ok(if self.writes_behind { Arc::new(BackgroundWrittenFile::new(file)?) } else { file })
     }
 
@@ -336,7 +319,7 @@ impl Disk for PosixDisk {
         let renamed = fs::rename(&source, &target);
         self.changed(&source);
         self.changed(&target);
-        renamed.map_err(failed("rename", &self.root.join(from)))
+        renamed.map_err(failed("rename", &source))
     }
 
     fn remove(&self, name: &str) -> Result<(), DiskError> {
@@ -348,7 +331,7 @@ impl Disk for PosixDisk {
             self.shared.close(Arc::new(file));
         }
         self.changed(&path);
-        removed.map_err(failed("remove", &self.root.join(name)))
+        removed.map_err(failed("remove", &path))
     }
 
     fn list(&self) -> Result<Vec<String>, DiskError> {
@@ -388,16 +371,15 @@ impl Disk for PosixDisk {
     fn set_link(&self, name: &str, target: &str) -> Result<(), DiskError> {
         let path = self.path_to_change("link", name)?;
         let fresh = self.path_to_change("link", &format!("{name}.new"))?;
-        match fs::remove_file(&fresh) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(failed("link", &self.root.join(name))(error));
-            }
-            _ => {}
+        if let Err(error) = fs::remove_file(&fresh)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            return Err(failed("link", &path)(error));
         }
         let linked =
             std::os::unix::fs::symlink(target, &fresh).and_then(|()| fs::rename(&fresh, &path));
         self.changed(&path);
-        linked.map_err(failed("link", &self.root.join(name)))
+        linked.map_err(failed("link", &path))
     }
 
     fn read_link(&self, name: &str) -> Result<Option<String>, DiskError> {
@@ -474,11 +456,9 @@ struct SharedOpenFile {
     always_waits: AtomicBool,
 }
 
-/// The descriptor of an open file, with its device and inode.
 struct DescriptorAndInode {
     /// None while it is being dropped. The file is closed before it is removed from the table.
     file: Option<Arc<File>>,
-    /// Device and inode.
     key: (u64, u64),
 }
 
@@ -502,9 +482,7 @@ impl SharedOpenFile {
     /// Makes all handles use `file`. Returns the previous key.
     fn replace(&self, file: File, key: (u64, u64)) -> (u64, u64) {
         let mut opened = self.opened.write().unwrap_or_else(PoisonError::into_inner);
-        let before = opened.key;
-        *opened = DescriptorAndInode { file: Some(Arc::new(file)), key };
-        before
+        std::mem::replace(&mut *opened, DescriptorAndInode { file: Some(Arc::new(file)), key }).key
     }
 }
 
@@ -522,7 +500,6 @@ impl Drop for SharedOpenFile {
     }
 }
 
-/// A handle of an open file of a `PosixDisk`.
 struct PosixFile {
     name: String,
     /// The full path, for error messages.

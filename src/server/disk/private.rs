@@ -12,7 +12,6 @@ use rustix::io::Errno;
 
 const SETGID: u32 = 0o2000;
 
-/// The directory that contains `path`.
 pub fn parent(path: &Path) -> &Path {
     path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }

@@ -13,7 +13,6 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::{Advice, fadvise};
 
-/// Bytes that are dropped from the page cache at a time.
 const PIECE_BYTES: u64 = 4 << 20;
 /// After each piece, the thread sleeps this many times as long as the piece took.
 const REST_TIMES: u32 = 3;

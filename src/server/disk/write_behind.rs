@@ -25,21 +25,16 @@ pub(super) struct BackgroundWrittenFile {
     writer: Mutex<WriterThreadHandle>,
 }
 
-/// The caller's handle of the thread that writes one file.
 struct WriterThreadHandle {
-    /// The name of the file, for errors.
     name: String,
     /// The queue of the writing thread; None after an error, or when the file is dropped.
     tasks: Option<SyncSender<WriteThreadCommand>>,
     /// The writing thread; None after its error was returned.
     thread: Option<JoinHandle<Result<(), DiskError>>>,
-    /// Buffers that can be used again.
     free: Receiver<Vec<u8>>,
-    /// Some bytes may not be written yet.
     pending: bool,
 }
 
-/// A command for the writing thread.
 enum WriteThreadCommand {
     Write(u64, Vec<u8>),
     /// Answer when all earlier tasks are done.
@@ -72,7 +67,6 @@ impl BackgroundWrittenFile {
         self.writer.lock().expect("a thread panicked while it sent a task")
     }
 
-    /// Waits until everything is written.
     fn flush(&self, verb: &'static str) -> Result<(), DiskError> {
         let mut writer = self.writer();
         if writer.pending {
@@ -91,7 +85,6 @@ impl WriterThreadHandle {
         }
     }
 
-    /// Sends a task and waits for its answer.
     fn ask(
         &mut self,
         verb: &'static str,
@@ -107,15 +100,12 @@ impl WriterThreadHandle {
         self.tasks = None;
         // Later reads must come here again, to get an error.
         self.pending = true;
-        let first = self.thread.take().map(|thread| thread.join().expect("a write panicked"));
-        match first {
-            Some(Err(error)) => error,
-            _ => disk_error(
-                verb,
-                &self.name,
-                io::Error::other("an earlier write of this file failed"),
-            ),
+        if let Some(thread) = self.thread.take()
+            && let Err(error) = thread.join().expect("a write panicked")
+        {
+            return error;
         }
+        disk_error(verb, &self.name, io::Error::other("an earlier write of this file failed"))
     }
 }
 

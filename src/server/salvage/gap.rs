@@ -12,7 +12,6 @@ use packmaster_core::types::Oid;
 use super::proof::{BASE_START, TransactionVerifier, VerifiedTransaction};
 use super::record::{HEAD_BYTES, RecordHeader, is_readable, number};
 
-/// Bytes that are searched at a time.
 const PIECE: u64 = 64 << 10;
 
 /// What was found between two verified transactions.
@@ -30,7 +29,6 @@ pub struct UnverifiedRegion {
     pub next: Option<VerifiedTransaction>,
 }
 
-/// A part of a gap: a record, or bytes that may hide one.
 pub enum RecordOrJunk {
     Record(UnchainedRecord),
     /// Bytes that are not a record, but long enough to hide one. They begin like a record of an object in `guesses`.
@@ -47,13 +45,12 @@ pub struct UnchainedRecord {
     /// Whether saved checksums verify the record's head, and whether they verify the whole record.
     pub is_head_proved: bool,
     pub is_proved: bool,
-    /// The result of the function `is_readable`. False for a verified record, which is not checked.
+    /// The result of the function `has_consistent_pickles`. False for a verified record, which is not checked.
     pub is_readable: bool,
     /// The record follows a transaction's length field.
     pub is_first: bool,
 }
 
-/// What a search in a gap has found: the head of a record, or of the offset map.
 enum RecordOrMapHead {
     Record(RecordHeader),
     Map(OffsetMapLayout),
@@ -62,36 +59,36 @@ enum RecordOrMapHead {
 impl UnverifiedRegion {
     /// Reads from `start` up to a verified transaction for which `follows` holds.
     pub fn read(
-        prover: &mut TransactionVerifier<'_>,
+        verifier: &mut TransactionVerifier<'_>,
         start: u64,
         follows: &dyn Fn(&VerifiedTransaction) -> bool,
     ) -> Result<UnverifiedRegion, DiskError> {
         let mut gap =
-            UnverifiedRegion { range: start..prover.source.len(), ..UnverifiedRegion::default() };
+            UnverifiedRegion { range: start..verifier.source.len(), ..UnverifiedRegion::default() };
         // Everything before `at` is accounted for. `search` is ahead of `at` inside a record whose length is suspect.
         let mut at = start.max(BASE_START);
         let mut search = at;
         let mut after_chain = None;
-        while let Some((place, found)) = gap.find(prover, search)? {
+        while let Some((place, found)) = gap.find(verifier, search)? {
             let tx = place - 8;
             let may_begin = tx >= at && tx > start && matches!(found, RecordOrMapHead::Record(_));
             if may_begin
-                && (after_chain == Some(tx) || prover.announced_chained(tx)?.is_some())
-                && let Some(next) = prover.transaction(tx, None)?.filter(follows)
+                && (after_chain == Some(tx) || verifier.announced_chained(tx)?.is_some())
+                && let Some(next) = verifier.transaction(tx, None)?.filter(follows)
             {
                 gap.range.end = tx;
                 gap.next = Some(next);
                 break;
             }
-            gap.pass(prover, at..place)?;
+            gap.pass(verifier, at..place)?;
             let end = match found {
                 RecordOrMapHead::Map(shape) => gap.map.insert(shape).end(),
                 RecordOrMapHead::Record(head) if head.oid == Oid::CHAIN => {
-                    gap.add_chain_record(prover, place..place + head.len)?;
+                    gap.add_chain_record(verifier, place..place + head.len)?;
                     *after_chain.insert(place + head.len)
                 }
                 RecordOrMapHead::Record(head) => {
-                    let record = UnchainedRecord::read(prover, place, head, place - at == 8)?;
+                    let record = UnchainedRecord::read(verifier, place, head, place - at == 8)?;
                     if !record.is_head_proved && !record.is_readable {
                         at = place;
                         search = place + HEAD_BYTES;
@@ -104,20 +101,20 @@ impl UnverifiedRegion {
             at = end;
             search = end;
         }
-        gap.pass(prover, at..gap.range.end)?;
+        gap.pass(verifier, at..gap.range.end)?;
         Ok(gap)
     }
 
     /// Finds the first head of a record or of the offset map at or after `from`.
     fn find(
         &self,
-        prover: &mut TransactionVerifier<'_>,
+        verifier: &mut TransactionVerifier<'_>,
         from: u64,
     ) -> Result<Option<(u64, RecordOrMapHead)>, DiskError> {
-        let len = prover.source.len();
+        let len = verifier.source.len();
         let lacks_map = self.range.start == 0 && self.map.is_none() && self.chain_records == 0;
         for start in (from..len).step_by(PIECE as usize) {
-            let bytes = prover.bytes(start, PIECE + HEAD_BYTES)?;
+            let bytes = verifier.bytes(start, PIECE + HEAD_BYTES)?;
             for at in start..len.min(start + PIECE) {
                 let bytes = &bytes[(at - start) as usize..];
                 if number(bytes, 0).is_none_or(|field| field == 0 || field > len - at) {
@@ -138,20 +135,20 @@ impl UnverifiedRegion {
 
     fn add_chain_record(
         &mut self,
-        prover: &mut TransactionVerifier<'_>,
+        verifier: &mut TransactionVerifier<'_>,
         range: Range<u64>,
     ) -> Result<(), DiskError> {
-        let parsed = parse_chain_record(prover.bytes(range.start, range.end - range.start)?);
+        let parsed = parse_chain_record(verifier.bytes(range.start, range.end - range.start)?);
         self.claimed = parsed.ok().map(|(meta, _)| meta).or(self.claimed);
         self.chain_records += 1;
-        self.chain_bytes += prover.source.unproved_bytes(range)?;
+        self.chain_bytes += verifier.source.unproved_bytes(range)?;
         Ok(())
     }
 
     /// Notes bytes in which no record was found.
     fn pass(
         &mut self,
-        prover: &mut TransactionVerifier<'_>,
+        verifier: &mut TransactionVerifier<'_>,
         mut range: Range<u64>,
     ) -> Result<(), DiskError> {
         if range.end.saturating_sub(range.start) < HEAD_BYTES {
@@ -160,9 +157,9 @@ impl UnverifiedRegion {
         let mut guesses = Vec::new();
         // The length of a transaction may come first.
         for at in [range.start, range.start + 8] {
-            let room = prover.room(at);
+            let room = verifier.room(at);
             if guesses.is_empty()
-                && let Some(head) = RecordHeader::read(prover.bytes(at, HEAD_BYTES)?)
+                && let Some(head) = RecordHeader::read(verifier.bytes(at, HEAD_BYTES)?)
             {
                 guesses = head.guesses(room);
             }
@@ -170,7 +167,7 @@ impl UnverifiedRegion {
         // A real record is followed by another record. If verified bytes contradict that, the records since the last
         // junk were the content of an object whose head is damaged.
         let next_head = range.start..range.end.min(range.start + 8 + HEAD_BYTES);
-        if prover.source.unproved_bytes(next_head)? == 0
+        if verifier.source.unproved_bytes(next_head)? == 0
             && let Some(nth) =
                 self.items.iter().rposition(|item| matches!(item, RecordOrJunk::Junk { .. }))
             && let Some(RecordOrJunk::Junk { range: earlier, guesses: theirs }) =
@@ -186,23 +183,17 @@ impl UnverifiedRegion {
 
 impl UnchainedRecord {
     fn read(
-        prover: &mut TransactionVerifier<'_>,
+        verifier: &mut TransactionVerifier<'_>,
         at: u64,
         head: RecordHeader,
         is_first: bool,
     ) -> Result<UnchainedRecord, DiskError> {
         let range = at..at + head.len;
-        let is_head_proved = prover.source.unproved_bytes(at..at + HEAD_BYTES)? == 0;
-        let is_proved = is_head_proved && prover.source.unproved_bytes(range.clone())? == 0;
-        let is_readable = !is_proved && is_readable(prover.bytes(at + 16, head.len - 16)?);
-        Ok(UnchainedRecord {
-            oid: head.oid,
-            range,
-            is_head_proved,
-            is_proved,
-            is_readable,
-            is_first,
-        })
+        let is_head_proved = verifier.source.unproved_bytes(at..at + HEAD_BYTES)? == 0;
+        let is_proved = is_head_proved && verifier.source.unproved_bytes(range.clone())? == 0;
+        let is_readable = !is_proved && is_readable(verifier.bytes(at + 16, head.len - 16)?);
+        let oid = head.oid;
+        Ok(UnchainedRecord { oid, range, is_head_proved, is_proved, is_readable, is_first })
     }
 }
 

@@ -26,16 +26,15 @@ const OIDS_AHEAD_MAX: u64 = 1 << 21;
 /// The report names at most this many of the objects that refer to an affected one.
 const REFERRERS_MAX: usize = 10;
 
-/// The content of the new file.
 pub struct SalvagedFileContent {
     pub(super) source: Arc<DamagedFileReader>,
     pub(super) survey: DamageScanFindings,
-    /// The records to copy.
     pub(super) kept: OidMap,
     /// Referenced objects without a usable version, each with the class that the references name.
     pub(super) emptied: BTreeMap<Oid, Option<String>>,
     reached: RoaringTreemap,
-    /// Objects whose newest version is damaged. `doubted` has those for which the damage may hide a newer version.
+    /// Objects whose newest version is damaged. `possibly_outdated_oids` has those for which the damage may hide a
+    /// newer version.
     affected: RoaringTreemap,
     doubted: RoaringTreemap,
 }
@@ -44,23 +43,29 @@ impl SalvagedFileContent {
     /// Builds the plan, reading the whole source.
     pub fn of(source: DamagedFileReader) -> Result<SalvagedFileContent, ShelfError> {
         let source = Arc::new(source);
-        let survey = DamageScanFindings::of(&source)?;
-        let has_nothing = survey.sound.is_empty() && survey.named.is_empty();
-        if source.len() == 0 || (survey.is_plain && has_nothing && !survey.damage.is_empty()) {
+        let findings = DamageScanFindings::of(&source)?;
+        let has_nothing = findings.sound.is_empty() && findings.named.is_empty();
+        if source.len() == 0 || (findings.is_plain && has_nothing && !findings.damage.is_empty()) {
             let what =
                 "has no record of a Durus file in the format SHELF-1, so nothing can be salvaged";
             return Err(ShelfError::NotShelf { name: source.name().to_owned(), what });
         }
-        let greatest = survey.sound.last().unwrap_or_default().0.max(source.len());
+        let greatest = findings.sound.last().unwrap_or_default().0.max(source.len());
         let oid_limit = greatest.saturating_add(OIDS_AHEAD_MAX);
         let mut kept = OidMap::new();
-        let unproved = survey.unproved.iter().filter(|(oid, _)| oid.0 < oid_limit);
-        for (oid, offset) in unproved.chain(survey.sound.iter()) {
+        let unproved = findings.unproved.iter().filter(|(oid, _)| oid.0 < oid_limit);
+        for (oid, offset) in unproved.chain(findings.sound.iter()) {
             kept.insert(oid, offset);
         }
-        let (emptied, reached, affected, doubted) = Default::default();
-        let mut plan =
-            SalvagedFileContent { source, survey, kept, emptied, reached, affected, doubted };
+        let mut plan = SalvagedFileContent {
+            source,
+            survey: findings,
+            kept,
+            emptied: BTreeMap::new(),
+            reached: RoaringTreemap::new(),
+            affected: RoaringTreemap::new(),
+            doubted: RoaringTreemap::new(),
+        };
         plan.reached = plan.reach()?;
         if plan.survey.has_doubts {
             plan.find_affected(oid_limit)?;
@@ -68,7 +73,6 @@ impl SalvagedFileContent {
         Ok(plan)
     }
 
-    /// The pack-record at this offset.
     pub(super) fn record(&self, offset: u64) -> Result<Vec<u8>, DiskError> {
         let len = number(&self.source.read(offset..offset + 8)?, 0).unwrap_or_default();
         self.source.read(offset + 16..offset + 8 + len)
@@ -142,11 +146,14 @@ impl SalvagedFileContent {
             self.affected.iter().chain(&self.doubted).take(objects_max).collect();
         let mut referrers: BTreeMap<u64, Vec<u64>> =
             listed.iter().map(|oid| (*oid, Vec::new())).collect();
-        for (from, offset) in self.kept.iter().filter(|_| !listed.is_empty()) {
-            for to in refs(&self.record(offset)?).into_iter().flatten() {
-                if let Some(all) = referrers.get_mut(&to.0).filter(|all| all.len() < REFERRERS_MAX)
-                {
-                    all.push(from.0);
+        if !listed.is_empty() {
+            for (from, offset) in self.kept.iter() {
+                for to in refs(&self.record(offset)?).into_iter().flatten() {
+                    if let Some(all) =
+                        referrers.get_mut(&to.0).filter(|all| all.len() < REFERRERS_MAX)
+                    {
+                        all.push(from.0);
+                    }
                 }
             }
         }
@@ -197,8 +204,8 @@ impl SalvagedFileContent {
         let DamageScanFindings { stamps, damage, .. } = &self.survey;
         let is_in_gap =
             damage.iter().any(|gap| !gap.is_restored && (gap.from..gap.to).contains(&offset));
-        let stamp =
-            stamps.get(stamps.partition_point(|stamp| stamp.end <= offset)).filter(|_| !is_in_gap);
+        let nth = stamps.partition_point(|stamp| stamp.end <= offset);
+        let stamp = if is_in_gap { None } else { stamps.get(nth) };
         SalvagedRecordOrigin {
             offset,
             seq: stamp.map(|stamp| stamp.seq.0),

@@ -30,10 +30,8 @@ const EQUAL_BYTES_MIN: usize = 8;
 /// The search for a flipped bit can take a second, so it is limited to this many transactions, of at most this length.
 const SEARCHES_MAX: u32 = 16;
 const SEARCHED_BYTES_MAX: u64 = 16 << 10;
-/// Bytes that are hashed at a time.
 const PIECE: u64 = 1 << 20;
 
-/// A transaction whose bytes are verified.
 pub struct VerifiedTransaction {
     pub at: u64,
     pub tx: ParsedTx,
@@ -50,11 +48,8 @@ pub struct TransactionVerifier<'a> {
 
 impl<'a> TransactionVerifier<'a> {
     pub fn new(source: &'a std::sync::Arc<DamagedFileReader>) -> TransactionVerifier<'a> {
-        TransactionVerifier {
-            source,
-            reader: Reader::new(source.as_file(), source.len()),
-            searches: 0,
-        }
+        let reader = Reader::new(source.as_file(), source.len());
+        TransactionVerifier { source, reader, searches: 0 }
     }
 
     /// Up to `len` bytes; fewer at the end of the file.
@@ -78,7 +73,7 @@ impl<'a> TransactionVerifier<'a> {
         Ok(shelf::announced_len(self.bytes(at, 8)?).filter(|len| *len <= room))
     }
 
-    /// Like `announced`, but only if the transaction ends with a chain record.
+    /// Like `declared_len`, but only if the transaction ends with a chain record.
     pub fn announced_chained(&mut self, at: u64) -> Result<Option<u64>, DiskError> {
         let Some(len) = self.announced(at)?.filter(|len| *len >= SHORTEST) else { return Ok(None) };
         let end = at + len;
@@ -109,16 +104,14 @@ impl<'a> TransactionVerifier<'a> {
         let stored = Chain::from_slice(self.bytes(chain_at, Chain::LEN as u64)?);
         let Some(before) = before.or(stored) else { return Ok(None) };
         let announced = self.announced(at)?.filter(|len| *len >= SHORTEST);
-        for len in [self.walked(at)?, announced.filter(|len| *len <= SEARCHED_BYTES_MAX)]
-            .into_iter()
-            .flatten()
-        {
+        let searchable = announced.filter(|len| *len <= SEARCHED_BYTES_MAX);
+        for len in [self.walked(at)?, searchable].into_iter().flatten() {
             let stored = self.bytes(at, len)?.to_vec();
             let mut bytes = stored.clone();
             bytes[..8].copy_from_slice(&(len - 8).to_be_bytes());
             let is_proved = self.restore_chain(&before, &mut bytes, at + len)?
                 || (Some(len) == announced && self.restore_bit(at, &before, &mut bytes));
-            if let Some(tx) = shelf::parse(&bytes).ok().filter(|_| is_proved) {
+            if is_proved && let Ok(tx) = shelf::parse(&bytes) {
                 return Ok(Some(VerifiedTransaction { at, tx, is_restored: bytes != stored }));
             }
         }

@@ -1,5 +1,7 @@
 //! Parses records, and checks them for self-consistency.
 
+use std::collections::BTreeSet;
+
 use packmaster_core::shelf::{CHAIN_RECORD_LEN, SEAL_RECORD_LEN, refs};
 use packmaster_core::types::Oid;
 
@@ -78,14 +80,10 @@ fn pickles(record: &[u8]) -> Option<pickle::Reader> {
 
 /// Whether a pack-record has well-formed pickles, which refer to exactly the objects that it lists.
 pub fn is_readable(record: &[u8]) -> bool {
-    let (Some(reader), Ok(listed)) = (pickles(record), refs(record)) else { return false };
-    let mut listed: Vec<u64> = listed.map(|oid| oid.0).collect();
-    let mut pickled: Vec<u64> = reader.references().map(|(oid, _)| oid).collect();
-    for oids in [&mut listed, &mut pickled] {
-        oids.sort_unstable();
-        oids.dedup();
-    }
-    listed == pickled
+    let Some(reader) = pickles(record) else { return false };
+    let Ok(listed) = refs(record) else { return false };
+    let pickled: BTreeSet<u64> = reader.references().map(|(oid, _)| oid).collect();
+    pickled == listed.map(|oid| oid.0).collect()
 }
 
 /// The objects to which a pack-record refers, with the classes that it gives them.

@@ -107,10 +107,8 @@ impl DamagedFileReader {
         let prefix = format!("orphans/{name}-");
         let parse = |kept: &String| {
             let rest = kept.strip_prefix(&prefix)?;
-            let (start, time) = rest
-                .strip_prefix("damaged-at-")
-                .or(rest.strip_prefix("torn-at-"))?
-                .split_once('-')?;
+            let rest = rest.strip_prefix("damaged-at-").or(rest.strip_prefix("torn-at-"))?;
+            let (start, time) = rest.split_once('-')?;
             Some((time.parse::<u64>().ok()?, start.parse::<u64>().ok()?, kept.clone()))
         };
         let mut ends: Vec<_> = names.iter().filter_map(parse).collect();
@@ -152,8 +150,7 @@ impl DamagedFileReader {
         let Range { start, end } = range;
         if end > self.len {
             let name = self.name.clone();
-            let wanted = end - start;
-            return Err(DiskError::Short { name, offset: start, wanted });
+            return Err(DiskError::Short { name, offset: start, wanted: end - start });
         }
         let first = start - start % CHECK_BLOCK;
         let mut bytes = self.read_blocks(first..end.next_multiple_of(CHECK_BLOCK).min(self.len))?;
@@ -186,11 +183,10 @@ impl DamagedFileReader {
         seen.resize(blocks, None);
         for (nth, block) in (range.start / CHECK_BLOCK..).zip(bytes.chunks(CHECK_BLOCK as usize)) {
             let sum = crc32c::crc32c(block);
-            if *seen[nth as usize].get_or_insert(sum) != sum {
-                return Err(DiskError::Changed {
-                    name: self.name.clone(),
-                    offset: nth * CHECK_BLOCK,
-                });
+            let first_sum = *seen[nth as usize].get_or_insert(sum);
+            if first_sum != sum {
+                let offset = nth * CHECK_BLOCK;
+                return Err(DiskError::Changed { name: self.name.clone(), offset });
             }
         }
         Ok(bytes)
@@ -209,7 +205,6 @@ impl DamagedFileReader {
         Ok(Some(seen() == Some(saved)))
     }
 
-    /// How many of these bytes no saved checksum verifies.
     pub(super) fn unproved_bytes(&self, range: Range<u64>) -> Result<u64, DiskError> {
         let mut bytes = 0;
         for block in range.start / CHECK_BLOCK..range.end.div_ceil(CHECK_BLOCK) {
@@ -259,13 +254,11 @@ struct SetAsideName<'a> {
     former_name: &'a str,
 }
 
-/// Parses the name of a file that was set aside whole.
 fn kept_whole(name: &str) -> Option<SetAsideName<'_>> {
     let (former_name, time) = name.strip_prefix("orphans/")?.split_once("-damaged-")?;
     Some(SetAsideName { time: time.parse().ok()?, name, former_name })
 }
 
-/// A `DamagedFileReader` as a read-only file.
 struct DamagedFileView(Arc<DamagedFileReader>);
 
 impl ReadableFile for DamagedFileView {

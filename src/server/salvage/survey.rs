@@ -22,11 +22,10 @@ const CLAIMED_MAX: u64 = 1 << 40;
 /// What a pass over a file has found. Versions are identified by the offsets of their records.
 #[derive(Default)]
 pub struct DamageScanFindings {
-    /// The newest sound version of each object.
     pub sound: OidMap,
     /// Objects of which a later record is damaged or unverified.
     pub named: RoaringTreemap,
-    /// For objects in `named`: the newest unverified record that shows no sign of damage.
+    /// For objects in `oids_with_later_damage`: the newest unverified record that shows no sign of damage.
     pub unproved: OidMap,
     /// The end of the last bytes that may hide a newer version of any object; 0 if there are none.
     pub hidden_to: u64,
@@ -35,20 +34,16 @@ pub struct DamageScanFindings {
     pub damage: Vec<Damage>,
     /// The verified transactions, in the order of the file.
     pub stamps: Vec<VerifiedTxPosition>,
-    /// The chain of the last verified transaction.
     chain: Chain,
     /// The epoch and seq at the end of the file, according to its chain records.
     pub end: (Epoch, Seq),
     /// The generation in the last verified seal; 0 without one.
     pub generation: Generation,
-    /// The file has no trace of a chain.
     pub is_plain: bool,
 }
 
-/// The end offset, epoch, seq and time of a verified transaction.
 #[derive(Clone, Copy)]
 pub struct VerifiedTxPosition {
-    /// The offset after the transaction.
     pub end: u64,
     pub epoch: Epoch,
     pub seq: Seq,
@@ -57,70 +52,68 @@ pub struct VerifiedTxPosition {
 
 impl DamageScanFindings {
     pub fn of(source: &Arc<DamagedFileReader>) -> Result<DamageScanFindings, ShelfError> {
-        let (mut survey, mut end) = DamageScanFindings::scan(source)?;
-        if survey.stamps.is_empty()
+        let (mut findings, mut end) = DamageScanFindings::scan(source)?;
+        if findings.stamps.is_empty()
             && let Some(to) = TransactionVerifier::new(source).restore_base()?
         {
-            (survey, end) = DamageScanFindings::scan(source)?;
-            survey.damage.push(Damage { from: 0, to, is_restored: true });
+            (findings, end) = DamageScanFindings::scan(source)?;
+            findings.damage.push(Damage { from: 0, to, is_restored: true });
         }
         let torn = end.as_ref().and_then(|end| end.torn.as_ref()).map(|torn| torn.offset);
-        let mut at = match (survey.stamps.last(), &end) {
+        let mut at = match (findings.stamps.last(), &end) {
             (None, _) => 0,
             (Some(_), Some(ScanResult { foreign: Some(_), .. })) => torn.unwrap_or(source.len()),
             (Some(last), _) => last.end,
         };
-        let mut prover = TransactionVerifier::new(source);
+        let mut verifier = TransactionVerifier::new(source);
         while at < source.len() {
-            let is_next = survey.stamps.last().is_some_and(|last| last.end == at);
-            let next = if is_next { prover.transaction(at, Some(survey.chain))? } else { None };
-            at = match next.filter(|next| survey.follows(next)) {
-                Some(next) => survey.add_proved(&next),
+            let is_next = findings.stamps.last().is_some_and(|last| last.end == at);
+            let next = if is_next { verifier.transaction(at, Some(findings.chain))? } else { None };
+            at = match next.filter(|next| findings.follows(next)) {
+                Some(next) => findings.add_proved(&next),
                 None => {
                     let gap =
-                        UnverifiedRegion::read(&mut prover, at, &|next| survey.follows(next))?;
-                    survey.add_gap(&gap, &mut prover, torn)?;
-                    gap.next.map_or(source.len(), |next| survey.add_proved(&next))
+                        UnverifiedRegion::read(&mut verifier, at, &|next| findings.follows(next))?;
+                    findings.add_gap(&gap, &mut verifier, torn)?;
+                    gap.next.map_or(source.len(), |next| findings.add_proved(&next))
                 }
             };
         }
         let is_whole = end.is_some() && torn.is_none();
-        if survey.is_plain && !survey.has_doubts && !(is_whole && has_right_map(source)?) {
-            survey.damage.push(Damage { from: 0, to: source.len(), is_restored: true });
+        if findings.is_plain && !findings.has_doubts && !(is_whole && has_right_map(source)?) {
+            findings.damage.push(Damage { from: 0, to: source.len(), is_restored: true });
         }
-        if source.synced.is_some_and(|synced| synced > source.len()) {
-            let from = source.len();
-            let to = source.synced.unwrap_or_default();
-            survey.damage.push(Damage { from, to, is_restored: false });
-            survey.hidden_to = to;
-            survey.has_doubts = true;
+        if let Some(to) = source.synced.filter(|synced| *synced > source.len()) {
+            findings.damage.push(Damage { from: source.len(), to, is_restored: false });
+            findings.hidden_to = to;
+            findings.has_doubts = true;
         }
-        Ok(survey)
+        Ok(findings)
     }
 
     /// Collects what an ordinary scan verifies. Also returns how the file ends, unless it is corrupt.
     fn scan(
         source: &Arc<DamagedFileReader>,
     ) -> Result<(DamageScanFindings, Option<ScanResult>), ShelfError> {
-        let mut survey = DamageScanFindings::default();
+        let mut findings = DamageScanFindings::default();
         // Transactions of stock Durus after a seal count only if no damage follows.
         let mut foreign: Vec<(u64, Vec<TxRecordLocation>)> = Vec::new();
         let scanned = Scan::new(source.as_file(), None)?.finish(&mut |found| match found {
-            ScanItem::Base { oid, offset } => survey.add_sound(oid, offset),
-            ScanItem::Plain { offset, records, .. } if survey.stamps.is_empty() => {
-                survey.add_records(offset, records);
+            ScanItem::Base { oid, offset } => findings.add_sound(oid, offset),
+            ScanItem::Plain { offset, records, .. } if findings.stamps.is_empty() => {
+                findings.add_records(offset, records);
             }
             ScanItem::Plain { records: [], .. } => {}
             ScanItem::Plain { offset, records, .. } => foreign.push((offset, records.to_vec())),
             ScanItem::Seal { meta, tip, .. } => {
                 foreign
                     .drain(..)
-                    .for_each(|(offset, records)| survey.add_records(offset, &records));
-                survey.add_stamp(&meta, tip.offset, tip.chain);
+                    .for_each(|(offset, records)| findings.add_records(offset, &records));
+                findings.add_stamp(&meta, tip.offset, tip.chain);
             }
             ScanItem::Chained { offset, records, meta, tip, .. } => {
-                survey.add_records(offset, records);
-                survey.add_stamp(&meta, tip.offset, tip.chain);
+                findings.add_records(offset, records);
+                findings.add_stamp(&meta, tip.offset, tip.chain);
             }
         });
         let end = match scanned {
@@ -128,13 +121,13 @@ impl DamageScanFindings {
             Err(ShelfError::Corrupt { .. } | ShelfError::NotShelf { .. }) => None,
             Err(error) => return Err(error),
         };
-        if survey.stamps.is_empty() {
+        if findings.stamps.is_empty() {
             return Ok((DamageScanFindings::default(), end));
         }
         if end.as_ref().is_some_and(|end| end.foreign.is_some()) {
-            foreign.iter().for_each(|(offset, records)| survey.add_records(*offset, records));
+            foreign.iter().for_each(|(offset, records)| findings.add_records(*offset, records));
         }
-        Ok((survey, end))
+        Ok((findings, end))
     }
 
     /// Whether a verified transaction belongs at its offset. A disk may have written it to the wrong place, or it may
@@ -167,14 +160,10 @@ impl DamageScanFindings {
         if let TransactionKind::Seal(seal) = meta.kind {
             self.generation = seal.generation;
         }
-        self.stamps.push(VerifiedTxPosition {
-            end,
-            epoch: meta.epoch,
-            seq: meta.seq,
-            time_us: meta.time_us,
-        });
+        let TxMeta { epoch, seq, time_us, .. } = *meta;
+        self.stamps.push(VerifiedTxPosition { end, epoch, seq, time_us });
         self.chain = chain;
-        self.end = (meta.epoch, meta.seq);
+        self.end = (epoch, seq);
     }
 
     fn add_records(&mut self, tx: u64, records: &[TxRecordLocation]) {
@@ -192,27 +181,57 @@ impl DamageScanFindings {
     fn add_gap(
         &mut self,
         gap: &UnverifiedRegion,
-        prover: &mut TransactionVerifier<'_>,
+        verifier: &mut TransactionVerifier<'_>,
         torn: Option<u64>,
     ) -> Result<(), DiskError> {
-        let source = prover.source;
+        let source = verifier.source;
         let start = gap.range.start;
         let is_unchained_end = gap.next.is_none() && gap.chain_records == 0;
-        let is_short = prover.announced(start)?.is_none();
+        let is_short = verifier.announced(start)?.is_none();
         if is_unchained_end && is_short && start > 0 && source.synced.is_some_and(|to| to <= start)
         {
             return Ok(());
         }
         self.is_plain = is_unchained_end && start == 0 && !source.is_of_node();
-        let is_foreign = is_unchained_end
-            && start > 0
-            && !is_short
-            && !gap.items.is_empty()
-            && gap
-                .items
-                .iter()
-                .all(|item| matches!(item, RecordOrJunk::Record(record) if record.is_readable));
+        let is_readable = |item: &RecordOrJunk| match item {
+            RecordOrJunk::Record(record) => record.is_readable,
+            RecordOrJunk::Junk { .. } => false,
+        };
+        let has_only_records = !gap.items.is_empty() && gap.items.iter().all(is_readable);
+        let is_foreign = is_unchained_end && start > 0 && !is_short && has_only_records;
         let believed_to = if self.is_plain || is_foreign { complete_to(gap, torn) } else { 0 };
+        let mut has_doubts = self.add_gap_items(gap, verifier, believed_to)?;
+        // The rest of a transaction is missing, or a hole in the disk has taken the end of the last one.
+        let is_cut_short = if self.is_plain {
+            gap.map.is_none() || believed_to < gap.range.end
+        } else {
+            believed_to == 0 && (is_unchained_end || ends_in_record(gap))
+        };
+        if gap.next.is_none() && is_cut_short {
+            self.hidden_to = gap.range.end;
+            has_doubts = true;
+        }
+        self.has_doubts |= has_doubts;
+        if has_doubts || believed_to == 0 {
+            self.damage.push(Damage { from: start, to: gap.range.end, is_restored: !has_doubts });
+        }
+        if gap.next.is_none() {
+            let is_plausible = |meta: &TxMeta| meta.epoch.0.max(meta.seq.0) < CLAIMED_MAX;
+            let claimed = gap.claimed.filter(|meta| self.stamps.is_empty() && is_plausible(meta));
+            let counted = (self.end.0, Seq(self.end.1.0 + gap.chain_records.max(1)));
+            self.end = claimed.map_or(counted, |meta| (meta.epoch, meta.seq));
+        }
+        Ok(())
+    }
+
+    /// Records that end by `believed_to` count as sound. Returns whether any item is in doubt.
+    fn add_gap_items(
+        &mut self,
+        gap: &UnverifiedRegion,
+        verifier: &mut TransactionVerifier<'_>,
+        believed_to: u64,
+    ) -> Result<bool, DiskError> {
+        let source = verifier.source;
         // The base has each object once, so nothing in it hides a newer version of another of its records.
         let base_end = gap.map.map_or(0, |map| map.start);
         let suspect_bytes = source.unproved_bytes(gap.range.clone())? - gap.chain_bytes;
@@ -235,7 +254,7 @@ impl DamageScanFindings {
                 RecordOrJunk::Junk { range, guesses } => {
                     self.named
                         .extend(guesses.iter().filter(|oid| **oid != Oid::CHAIN).map(|oid| oid.0));
-                    (range, !(self.is_plain && is_one_record(range, prover)?))
+                    (range, !(self.is_plain && is_one_record(range, verifier)?))
                 }
             };
             has_doubts = true;
@@ -243,27 +262,7 @@ impl DamageScanFindings {
                 self.hidden_to = range.end;
             }
         }
-        // The rest of a transaction is missing, or a hole in the disk has taken the end of the last one.
-        let is_cut_short = if self.is_plain {
-            gap.map.is_none() || believed_to < gap.range.end
-        } else {
-            believed_to == 0 && (is_unchained_end || ends_in_record(gap))
-        };
-        if gap.next.is_none() && is_cut_short {
-            self.hidden_to = gap.range.end;
-            has_doubts = true;
-        }
-        self.has_doubts |= has_doubts;
-        if has_doubts || believed_to == 0 {
-            self.damage.push(Damage { from: start, to: gap.range.end, is_restored: !has_doubts });
-        }
-        if gap.next.is_none() {
-            let is_plausible = |meta: &TxMeta| meta.epoch.0.max(meta.seq.0) < CLAIMED_MAX;
-            let claimed = gap.claimed.filter(|meta| self.stamps.is_empty() && is_plausible(meta));
-            let counted = (self.end.0, Seq(self.end.1.0 + gap.chain_records.max(1)));
-            self.end = claimed.map_or(counted, |meta| (meta.epoch, meta.seq));
-        }
-        Ok(())
+        Ok(has_doubts)
     }
 }
 
@@ -297,14 +296,13 @@ fn is_culprit(
 /// Whether junk is exactly one record with a valid head, perhaps followed by the length of the next transaction.
 fn is_one_record(
     range: &std::ops::Range<u64>,
-    prover: &mut TransactionVerifier<'_>,
+    verifier: &mut TransactionVerifier<'_>,
 ) -> Result<bool, DiskError> {
     let fills =
         |head: RecordHeader| [0, 8].map(|more| range.start + head.len + more).contains(&range.end);
-    Ok(prover.head(range.start)?.is_some_and(fills))
+    Ok(verifier.head(range.start)?.is_some_and(fills))
 }
 
-/// Whether the offset map names exactly the records of the base.
 fn has_right_map(source: &Arc<DamagedFileReader>) -> Result<bool, DiskError> {
     let (start, base) = TransactionVerifier::new(source).base_records()?;
     let Some(map) = OffsetMap::open(&source.as_file(), start)? else { return Ok(false) };

@@ -31,7 +31,6 @@ impl SalvagedFileContent {
         self.write_to(disk.create(name)?, generation).inspect_err(|_| _ = disk.remove(name))
     }
 
-    /// The greatest oid of the new file.
     pub fn last_oid(&self) -> Option<Oid> {
         self.kept.last().max(self.emptied.keys().next_back().copied())
     }
@@ -98,10 +97,8 @@ impl SalvagedFileContent {
     }
 }
 
-/// A file that is written from its beginning to its end.
 struct SequentialFileWriter {
     file: Arc<dyn DiskFile>,
-    /// The offset of the first of `bytes`.
     at: u64,
     bytes: Vec<u8>,
 }
@@ -125,7 +122,6 @@ impl SequentialFileWriter {
         Ok(())
     }
 
-    /// The hash of all bytes that were written to the file.
     fn hash(&self) -> Result<Chain, DiskError> {
         let mut reader = Reader::new(self.file.clone(), self.at);
         let mut hash = Sha1::new();

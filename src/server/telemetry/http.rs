@@ -45,18 +45,18 @@ impl<A: Fn(AdminRequest) -> F, F: Future<Output = AdminReply>> RequestFn for A {
     type Reply = F;
 }
 
-/// The pages. `ask` sends a request to this node's core.
+/// The pages. `send` hands a request to this node's core.
 ///
 /// The caller limits how long a slow reader can delay a shutdown.
-pub fn router<A, F>(ask: A, monitor: Arc<NodeTelemetryState>) -> Router
+pub fn router<A, F>(send: A, monitor: Arc<NodeTelemetryState>) -> Router
 where
     A: Fn(AdminRequest) -> F + Clone + Send + Sync + 'static,
     F: Future<Output = AdminReply> + Send + 'static,
 {
     let measured = monitor.clone();
-    let metrics = move |State(ask): State<A>| metrics_page(ask, measured);
-    let front = move |State(ask): State<A>, Query(shown): Query<PageQuery>| {
-        front_page(ask, monitor, shown.minutes)
+    let metrics = move |State(send): State<A>| metrics_page(send, measured);
+    let front = move |State(send): State<A>, Query(query): Query<PageQuery>| {
+        front_page(send, monitor, query.minutes)
     };
     Router::new()
         .route("/", page(front))
@@ -65,24 +65,24 @@ where
             page(async || ([(header::CONTENT_TYPE, "text/javascript; charset=utf-8")], SCRIPT)),
         )
         .route("/page.css", page(async || ([(header::CONTENT_TYPE, "text/css")], STYLE)))
-        .route("/status", page(async |State(ask): State<A>| raw_status(ask).await))
+        .route("/status", page(async |State(send): State<A>| raw_status(send).await))
         .route("/metrics", page(metrics))
         .route(
             "/master",
-            page(async |State(ask): State<A>| yes_or_no(for_balancers(ask, is_master).await)),
+            page(async |State(send): State<A>| yes_or_no(for_balancers(send, is_master).await)),
         )
         .route(
             "/ready",
-            page(async |State(ask): State<A>| yes_or_no(for_balancers(ask, is_ready).await)),
+            page(async |State(send): State<A>| yes_or_no(for_balancers(send, is_ready).await)),
         )
-        .route("/health", page(async |State(ask): State<A>| answer_probe(ask, is_sound).await))
+        .route("/health", page(async |State(send): State<A>| answer_probe(send, is_sound).await))
         .route(
             "/slave",
-            page(async |State(ask): State<A>, Query(wanted): Query<LagQuery>| {
-                answer_probe(ask, move |status| is_slave(status, wanted.lag_bytes)).await
+            page(async |State(send): State<A>, Query(wanted): Query<LagQuery>| {
+                answer_probe(send, move |status| is_slave(status, wanted.lag_bytes)).await
             }),
         )
-        .with_state(ask)
+        .with_state(send)
 }
 
 /// Accepts GET and HEAD, and OPTIONS, which some old load balancers use.
@@ -95,14 +95,12 @@ where
     axum::routing::get(handler.clone()).options(handler)
 }
 
-/// The query parameter of a health check that limits a slave's lag.
 #[derive(Deserialize)]
 struct LagQuery {
     /// A slave that lags by more bytes than this fails the check.
     lag_bytes: Option<u64>,
 }
 
-/// The query parameter of the status page.
 #[derive(Deserialize)]
 struct PageQuery {
     /// The length of the time axis.
@@ -123,12 +121,12 @@ pub enum NoStatus {
 
 /// Answers a load balancer's check of whether to send clients to this node. Takes at most `CUT_OFF_MS`.
 pub(crate) async fn for_balancers(
-    ask: impl RequestFn,
+    send: impl RequestFn,
     question: fn(&Status) -> Judgement,
 ) -> Result<Judgement, NoStatus> {
     let began = Instant::now();
     loop {
-        let in_time = timeout_at(began + Duration::from_millis(CUT_OFF_MS), status(&ask)).await;
+        let in_time = timeout_at(began + Duration::from_millis(CUT_OFF_MS), status(&send)).await;
         let status = in_time.map_err(|_| NoStatus::NoAnswer)??;
         let may_wait = began.elapsed() < Duration::from_millis(SWITCH_PATIENCE_MS);
         match question(&status) {
@@ -138,8 +136,8 @@ pub(crate) async fn for_balancers(
     }
 }
 
-async fn answer_probe(ask: impl RequestFn, judge: impl FnOnce(&Status) -> Judgement) -> Response {
-    yes_or_no(status(ask).await.map(|status| judge(&status)))
+async fn answer_probe(send: impl RequestFn, judge: impl FnOnce(&Status) -> Judgement) -> Response {
+    yes_or_no(status(send).await.map(|status| judge(&status)))
 }
 
 fn yes_or_no(answer: Result<Judgement, NoStatus>) -> Response {
@@ -154,15 +152,15 @@ fn unavailable(why: impl Display) -> Response {
     (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response()
 }
 
-async fn raw_status(ask: impl RequestFn) -> Response {
-    match reply(ask, Verb::Status(admin::Status {})).await {
+async fn raw_status(send: impl RequestFn) -> Response {
+    match reply(send, Verb::Status(admin::Status {})).await {
         Ok(reply) => ([(header::CONTENT_TYPE, "application/json")], reply.json).into_response(),
         Err(why) => unavailable(why),
     }
 }
 
-async fn metrics_page(ask: impl RequestFn, monitor: Arc<NodeTelemetryState>) -> Response {
-    match status(ask).await {
+async fn metrics_page(send: impl RequestFn, monitor: Arc<NodeTelemetryState>) -> Response {
+    match status(send).await {
         Ok(status) => {
             let text = monitor.metrics(Some(&status));
             ([(header::CONTENT_TYPE, PROMETHEUS)], text).into_response()
@@ -172,13 +170,13 @@ async fn metrics_page(ask: impl RequestFn, monitor: Arc<NodeTelemetryState>) -> 
 }
 
 async fn front_page(
-    ask: impl RequestFn,
+    send: impl RequestFn,
     monitor: Arc<NodeTelemetryState>,
     minutes: Option<u64>,
 ) -> Response {
-    let history = read(&ask, Verb::History(admin::History::default()));
-    let settings = read(&ask, Verb::ConfigShow(admin::ConfigShow {}));
-    match tokio::try_join!(status(&ask), history, settings) {
+    let history = read(&send, Verb::History(admin::History::default()));
+    let settings = read(&send, Verb::ConfigShow(admin::ConfigShow {}));
+    match tokio::try_join!(status(&send), history, settings) {
         Ok((status, history, settings)) => {
             let samples = super::lock(&monitor.timeline).samples();
             let wall_us = super::wall_us();
@@ -191,18 +189,18 @@ async fn front_page(
     }
 }
 
-pub(super) async fn status(ask: impl RequestFn) -> Result<Status, NoStatus> {
-    read(ask, Verb::Status(admin::Status {})).await
+pub(super) async fn status(send: impl RequestFn) -> Result<Status, NoStatus> {
+    read(send, Verb::Status(admin::Status {})).await
 }
 
-async fn read<T: DeserializeOwned>(ask: impl RequestFn, verb: Verb) -> Result<T, NoStatus> {
-    let json = reply(ask, verb).await?.json;
+async fn read<T: DeserializeOwned>(send: impl RequestFn, verb: Verb) -> Result<T, NoStatus> {
+    let json = reply(send, verb).await?.json;
     serde_json::from_slice(&json).map_err(NoStatus::Unreadable)
 }
 
-async fn reply(ask: impl RequestFn, verb: Verb) -> Result<AdminReply, NoStatus> {
+async fn reply(send: impl RequestFn, verb: Verb) -> Result<AdminReply, NoStatus> {
     let request = AdminRequest { id: 0, asked_by: "http".to_owned(), verb: Some(verb) };
-    let in_time = tokio::time::timeout(ANSWER_MAX, ask(request)).await;
+    let in_time = tokio::time::timeout(ANSWER_MAX, send(request)).await;
     let reply = in_time.map_err(|_| NoStatus::NoAnswer)?;
     if reply.json.is_empty() { Err(NoStatus::Refused(reply.message)) } else { Ok(reply) }
 }

@@ -32,10 +32,8 @@ use super::lock;
 use crate::config::{Log, LogFormat};
 use crate::terminal::escaped;
 
-/// Number of records that can wait to be written.
 const QUEUE_MAX: usize = 8192;
 
-/// Why the log or the export of traces cannot be started.
 #[derive(Debug, thiserror::Error)]
 pub enum TelemetryError {
     #[error("cannot open the log file {}: {source}", path.display())]
@@ -74,7 +72,6 @@ impl SharedLogState {
         self.levels.may_pass(Level::Debug)
     }
 
-    /// How many lines the rate limits have dropped.
     pub(super) fn suppressed(&self) -> u64 {
         lock(&self.rates).suppressed
     }
@@ -236,13 +233,16 @@ impl Drain for Filter {
             None => Ok(()),
             Some(0) => self.queue.log(record, values),
             Some(suppressed) => {
-                let fixed =
-                    slog::RecordStatic { location: record.location(), tag: record.tag(), level };
+                let fixed = record_location_and_level(record);
                 let pairs = (slog::SingleKV::from(("suppressed", suppressed)), record.kv());
                 self.queue.log(&Record::new(&fixed, record.msg(), slog::BorrowedKV(&pairs)), values)
             }
         }
     }
+}
+
+fn record_location_and_level<'a>(record: &'a Record<'_>) -> slog::RecordStatic<'a> {
+    slog::RecordStatic { location: record.location(), tag: record.tag(), level: record.level() }
 }
 
 /// Formats and writes records, on the log's own thread.
@@ -265,16 +265,10 @@ impl Drain for Writer {
             }
             Format::Brief => Ok(()),
             Format::Text(text) if line.needs_escaping() => {
-                let fixed = slog::RecordStatic {
-                    location: record.location(),
-                    tag: record.tag(),
-                    level: record.level(),
-                };
+                let fixed = record_location_and_level(record);
                 let message = escaped(&line.message(), &[]).into_owned();
-                text.log(
-                    &Record::new(&fixed, &format_args!("{message}"), slog::b!()),
-                    &slog::o!().into(),
-                )
+                let no_values = slog::o!().into();
+                text.log(&Record::new(&fixed, &format_args!("{message}"), slog::b!()), &no_values)
             }
             Format::Text(text) => text.log(record, values),
             Format::Json(out) => lock(out).write_all(json.as_bytes()),

@@ -113,24 +113,15 @@ impl Exposition {
     /// Repeats a metric under its 0.1.0 name, with the label `method` renamed to `rung`. Both names omit the prefix.
     fn deprecated(&mut self, old: &str, present: &str) {
         let present = format!("packmaster_{present}");
-        let Some(mut samples) = self
-            .0
-            .iter()
-            .find(|family| family.name == present)
-            .map(|family| family.samples.clone())
-        else {
-            return;
-        };
-        samples
-            .iter_mut()
-            .flat_map(|(labels, _)| labels)
-            .filter(|(key, _)| *key == "method")
-            .for_each(|(key, _)| *key = "rung");
-        self.0.push(Family {
-            name: format!("packmaster_{old}"),
-            help: format!("Deprecated: use {present}.").into(),
-            samples,
-        });
+        let Some(family) = self.0.iter().find(|family| family.name == present) else { return };
+        let mut samples = family.samples.clone();
+        for (key, _) in samples.iter_mut().flat_map(|(labels, _)| labels) {
+            if *key == "method" {
+                *key = "rung";
+            }
+        }
+        let help = format!("Deprecated: use {present}.").into();
+        self.0.push(Family { name: format!("packmaster_{old}"), help, samples });
     }
 
     /// Prometheus text exposition format 0.0.4.

@@ -42,15 +42,9 @@ impl NodeTelemetryState {
         let monitor = NodeTelemetryState::new(control.clone(), log.clone(), more);
         metrics::measure_syncs();
         let measures = monitor.measures.clone();
-        let export = |otlp| {
-            Exporter::start(
-                otlp,
-                &config.cluster,
-                node,
-                measures.spans_dropped.clone(),
-                log.clone(),
-            )
-        };
+        let dropped = &measures.spans_dropped;
+        let export =
+            |otlp| Exporter::start(otlp, &config.cluster, node, dropped.clone(), log.clone());
         let traces = config.log.otlp.as_ref().map(export).transpose()?;
         Ok((monitor, Observer::new(node, TelemetrySinks { measures, log, control, traces })))
     }
@@ -69,15 +63,15 @@ impl NodeTelemetryState {
         })
     }
 
-    /// Fills the timeline until the sender of `ends` is dropped. `ask` sends a request to the core; while the core
+    /// Fills the timeline until the sender of `ends` is dropped. `send` hands a request to the core; while the core
     /// does not answer, the timeline has a gap.
     pub async fn sample<F: Future<Output = AdminReply>>(
         self: Arc<Self>,
-        ask: impl Fn(AdminRequest) -> F,
+        send: impl Fn(AdminRequest) -> F,
         mut ends: oneshot::Receiver<()>,
     ) {
         while tokio::time::timeout(SAMPLE_EVERY, &mut ends).await.is_err() {
-            if let Ok(status) = http::status(&ask).await {
+            if let Ok(status) = http::status(&send).await {
                 lock(&self.timeline).push(wall_us(), &status, self.measures.take_latency());
             }
         }
@@ -87,7 +81,7 @@ impl NodeTelemetryState {
     pub async fn answer<F: Future<Output = AdminReply>>(
         &self,
         request: &AdminRequest,
-        ask: impl Fn(AdminRequest) -> F,
+        send: impl Fn(AdminRequest) -> F,
     ) -> Option<AdminReply> {
         let id = request.id;
         match request.verb.as_ref()? {
@@ -99,7 +93,7 @@ impl NodeTelemetryState {
                 Some(self.control.set_level(id, wanted))
             }
             Verb::Metrics(_) => {
-                let text = self.metrics(http::status(ask).await.ok().as_ref());
+                let text = self.metrics(http::status(send).await.ok().as_ref());
                 Some(AdminReply { data: text.into(), ..done_reply(id, String::new(), Vec::new()) })
             }
             _ => None,

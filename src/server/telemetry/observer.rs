@@ -34,7 +34,6 @@ pub struct Observer {
     unreported: Option<UnreportedProxyMetrics>,
 }
 
-/// Where observations go.
 pub(super) struct TelemetrySinks {
     pub measures: Arc<EventMetrics>,
     pub log: Logger,
@@ -52,15 +51,10 @@ impl Default for Observer {
 }
 
 impl Observer {
-    pub(super) fn new(node: &str, to: TelemetrySinks) -> Observer {
-        let decisions = DecisionLogger::new(node, to.measures.started_wall_us);
-        Observer {
-            to,
-            steps: Vec::new(),
-            commits: CommitTracer::default(),
-            decisions,
-            unreported: None,
-        }
+    pub(super) fn new(node: &str, sinks: TelemetrySinks) -> Observer {
+        let decisions = DecisionLogger::new(node, sinks.measures.started_wall_us);
+        let commits = CommitTracer::default();
+        Observer { to: sinks, steps: Vec::new(), commits, decisions, unreported: None }
     }
 
     pub fn of_proxy(unreported: UnreportedProxyMetrics) -> Observer {
@@ -82,42 +76,42 @@ impl Observer {
         if let Some(unreported) = &self.unreported {
             return unreported.add(&milestone, ended);
         }
-        let Observer { to, commits, decisions, .. } = self;
+        let Observer { to: sinks, commits, decisions, .. } = self;
         match milestone {
             Milestone::Answered(DurusCommandKind::Load(objects), since) => {
-                to.measures.load.observe(seconds(since, ended));
-                to.measures.loads.inc_by(objects as u64);
+                sinks.measures.load.observe(seconds(since, ended));
+                sinks.measures.loads.inc_by(objects as u64);
             }
             Milestone::Answered(DurusCommandKind::Sync, since) => {
-                to.measures.sync.observe(seconds(since, ended))
+                sinks.measures.sync.observe(seconds(since, ended))
             }
             Milestone::Answered(DurusCommandKind::Commit(id, seq), since) => {
-                commits.on_answered(id, seq, (since, ended), to)
+                commits.on_answered(id, seq, (since, ended), sinks)
             }
             Milestone::Proxied(measured) => {
-                proxied::count(&measured, commits.is_master, &to.measures)
+                proxied::count(&measured, commits.is_master, &sinks.measures)
             }
             Milestone::Arrived(id) => commits.on_arrived(id, began),
-            Milestone::Appended(id, seq) => commits.on_appended(id, seq, ended, to),
-            Milestone::Durable(seq) => commits.on_durable(seq, began, to),
-            Milestone::Acknowledged(seq) => commits.on_acknowledged(seq, began, to),
-            Milestone::Conflict(id, why) => commits.on_conflict(id, why, to),
+            Milestone::Appended(id, seq) => commits.on_appended(id, seq, ended, sinks),
+            Milestone::Durable(seq) => commits.on_durable(seq, began, sinks),
+            Milestone::Acknowledged(seq) => commits.on_acknowledged(seq, began, sinks),
+            Milestone::Conflict(id, why) => commits.on_conflict(id, why, sinks),
             Milestone::Decided(decided) => {
                 if DecisionKind::of(&decided.what) == DecisionKind::Fence {
                     commits.on_fenced();
                 }
-                decisions.on_decided(&decided, began, to);
+                decisions.on_decided(&decided, began, sinks);
             }
         }
     }
 }
 
-fn micros(from: Now, to: Now) -> u64 {
-    to.mono_us.saturating_sub(from.mono_us)
+fn micros(from: Now, until: Now) -> u64 {
+    until.mono_us.saturating_sub(from.mono_us)
 }
 
-fn seconds(from: Now, to: Now) -> f64 {
-    micros(from, to) as f64 / 1e6
+fn seconds(from: Now, until: Now) -> f64 {
+    micros(from, until) as f64 / 1e6
 }
 
 #[cfg(test)]

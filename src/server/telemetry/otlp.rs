@@ -28,7 +28,6 @@ const COLLECT: Duration = Duration::from_millis(250);
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// The pauses before a batch is sent again, unless the collector asks for longer ones.
 const RETRY_PAUSES_MS: [u64; 4] = [500, 1000, 2000, 4000];
-/// At most this many bytes of an answer are read.
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 
 /// A finished span of a trace.
@@ -37,7 +36,6 @@ pub(super) struct Span {
     pub name: &'static str,
     /// All other spans of the trace are children of this one.
     pub is_root: bool,
-    /// Start and end, by the wall clock.
     pub wall_us: (u64, u64),
     pub attributes: Vec<(&'static str, String)>,
 }
@@ -91,7 +89,6 @@ impl Exporter {
     }
 }
 
-/// Why the collector has not accepted spans.
 #[derive(Debug, thiserror::Error)]
 enum ExportError {
     #[error(transparent)]
@@ -141,7 +138,7 @@ impl OtlpHttpClient {
     async fn export(&self, batch: &[Span]) -> Result<(), ExportError> {
         let body = self.body(batch).to_string();
         for pause_ms in RETRY_PAUSES_MS {
-            let asked = match self.post(body.clone()).await {
+            let requested_pause = match self.post(body.clone()).await {
                 Err(ExportError::Status { status, pause })
                     if matches!(status.as_u16(), 429 | 502..=504) =>
                 {
@@ -151,10 +148,8 @@ impl OtlpHttpClient {
                 ended => return ended,
             };
             // With jitter, so that the nodes do not all retry at the same time.
-            tokio::time::sleep(
-                asked.max(Duration::from_millis(pause_ms + fastrand::u64(..pause_ms / 4))),
-            )
-            .await;
+            let pause = Duration::from_millis(pause_ms + fastrand::u64(..pause_ms / 4));
+            tokio::time::sleep(pause.max(requested_pause)).await;
         }
         self.post(body).await
     }
@@ -162,16 +157,11 @@ impl OtlpHttpClient {
     async fn post(&self, body: String) -> Result<(), ExportError> {
         let request =
             self.client.post(self.endpoint.clone()).header("content-type", "application/json");
-        let mut answer = request
-            .body(body)
-            .send()
-            .await
-            .map_err(|error| ExportError::Connection(error.without_url()))?;
-        if !answer.status().is_success() {
-            return Err(ExportError::Status {
-                status: answer.status(),
-                pause: retry_after(answer.headers()),
-            });
+        let sent = request.body(body).send().await;
+        let mut answer = sent.map_err(|error| ExportError::Connection(error.without_url()))?;
+        let status = answer.status();
+        if !status.is_success() {
+            return Err(ExportError::Status { status, pause: retry_after(answer.headers()) });
         }
         let mut bytes = Vec::new();
         while bytes.len() < ANSWER_BYTES_MAX
@@ -185,15 +175,10 @@ impl OtlpHttpClient {
         let rejected = &partial["rejectedSpans"];
         match rejected.as_u64().or_else(|| rejected.as_str()?.parse().ok()) {
             None | Some(0) => Ok(()),
-            Some(spans) => Err(ExportError::Rejected {
-                spans,
-                why: partial["errorMessage"]
-                    .as_str()
-                    .unwrap_or_default()
-                    .chars()
-                    .take(200)
-                    .collect(),
-            }),
+            Some(spans) => {
+                let message = partial["errorMessage"].as_str().unwrap_or_default();
+                Err(ExportError::Rejected { spans, why: message.chars().take(200).collect() })
+            }
         }
     }
 

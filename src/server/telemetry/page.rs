@@ -18,14 +18,12 @@ use packmaster_core::replication::quorum::Durability;
 
 use super::timeline::Sample;
 
-/// Everything that the page shows.
 pub struct StatusPageContent {
     pub status: Status,
     pub history: History,
     pub settings: ConfigListing,
     pub samples: Vec<Sample>,
     pub wall_us: u64,
-    /// The length of the time axis, if the reader has chosen one.
     pub minutes: Option<u64>,
 }
 
@@ -96,6 +94,7 @@ fn verdict(status: &Status) -> Markup {
     };
     let summary = status.summary_without_problems().replacen(&format!("{word}: "), "", 1);
     let fate = &status.if_master_died;
+    let successor = if status.paused { None } else { fate.winner.as_deref() };
     let tone = if status.needs_attention() { Verdict::Degraded } else { status.verdict };
     html! {
         section.card.verdict.(tone.as_str()) aria-label="Cluster health" {
@@ -106,8 +105,7 @@ fn verdict(status: &Status) -> Markup {
             dl.facts {
                 (fact("Master", status.master.as_deref().unwrap_or("none")))
                 @if status.master.is_some() && status.nodes.len() > 1 {
-                    (fact("If the master fails", fate.winner.as_deref().filter(|_|
-                        !status.paused).unwrap_or("nobody").to_owned() + " takes over"))
+                    (fact("If the master fails", successor.unwrap_or("nobody").to_owned() + " takes over"))
                 }
                 (fact("Durability", &status.durability))
                 (fact("Epoch", status.epoch))

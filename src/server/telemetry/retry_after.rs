@@ -13,12 +13,8 @@ pub fn retry_after(headers: &HeaderMap) -> Duration {
         headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok()).unwrap_or_default().trim();
     let until_date =
         || httpdate::parse_http_date(text).ok()?.duration_since(SystemTime::now()).ok();
-    text.parse()
-        .ok()
-        .map(Duration::from_secs)
-        .or_else(until_date)
-        .unwrap_or_default()
-        .min(PAUSE_MAX)
+    let seconds = text.parse().ok().map(Duration::from_secs);
+    seconds.or_else(until_date).unwrap_or_default().min(PAUSE_MAX)
 }
 
 #[cfg(test)]

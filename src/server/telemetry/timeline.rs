@@ -9,7 +9,6 @@ use packmaster_core::admin::words::NodeRole;
 pub const SAMPLE_EVERY: Duration = Duration::from_secs(2);
 pub const KEPT_US: u64 = 3_600_000_000;
 
-/// The summed and the greatest latency of a number of commits.
 #[derive(Clone, Copy, Default)]
 pub struct CommitLatencyTotals {
     pub commits: u64,
@@ -25,14 +24,12 @@ impl CommitLatencyTotals {
     }
 }
 
-/// One point of the timeline: the cluster's verdict, latency, lag and commits.
 #[derive(Clone, Copy)]
 pub struct Sample {
     pub wall_us: u64,
     pub verdict: Verdict,
     /// Latency since the previous sample: on the master of all commits, on a slave of those of its clients and proxies.
     pub latency: CommitLatencyTotals,
-    /// The lag, in transactions, of the node that is furthest behind.
     pub lag: u64,
     /// Commits of the whole cluster since the sample before, and the time between the two; 0 for the first sample.
     pub commits: u64,
@@ -74,14 +71,8 @@ impl Timeline {
         if status.master.is_some() || self.reached.is_some() {
             self.reached = Some((seq, status.epoch));
         }
-        self.samples.push_back(Sample {
-            wall_us,
-            verdict: status.verdict,
-            latency,
-            lag,
-            commits,
-            span_us,
-        });
+        let verdict = status.verdict;
+        self.samples.push_back(Sample { wall_us, verdict, latency, lag, commits, span_us });
     }
 
     pub fn samples(&self) -> Vec<Sample> {

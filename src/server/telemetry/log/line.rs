@@ -83,10 +83,8 @@ impl Line {
 impl fmt::Display for Line {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Line { ts, level, node, room, .. } = self;
-        f.write_str(&escaped(
-            &format!("{ts:.23}Z {node} {level:<7} {room:<11} {}", self.message()),
-            &[],
-        ))
+        let text = format!("{ts:.23}Z {node} {level:<7} {room:<11} {}", self.message());
+        f.write_str(&escaped(&text, &[]))
     }
 }
 

@@ -45,7 +45,6 @@ const ROOMS: [(&str, &[&str]); 11] = [
     ),
 ];
 
-/// The error for an unknown name of a component or a level.
 #[derive(Debug, thiserror::Error)]
 pub enum UnknownLogNameError {
     #[error("there is no log component {0:?}; the components are {all}", all = Vec::from_iter(names()).join(", "))]
@@ -139,12 +138,13 @@ impl Levels {
     pub fn raised(&self, now: Instant) -> Vec<RaisedLevel> {
         let raised = lock(&self.raised);
         let lasting = raised.iter().filter(|(_, (_, until))| now < *until);
-        let told = lasting.map(|(room, (level, until))| RaisedLevel {
-            room: (*room).to_owned(),
-            level: level_name(*level).to_owned(),
-            seconds_left: (*until - now).as_secs() + 1,
-        });
-        told.collect()
+        lasting
+            .map(|(room, (level, until))| RaisedLevel {
+                room: (*room).to_owned(),
+                level: level_name(*level).to_owned(),
+                seconds_left: (*until - now).as_secs() + 1,
+            })
+            .collect()
     }
 }
 

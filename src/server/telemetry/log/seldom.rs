@@ -12,23 +12,21 @@ const LINE_EVERY: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub struct LogThrottle(Mutex<LastLogged>);
 
-/// The time of a throttle's last line, and the number of events since then.
 #[derive(Default)]
 struct LastLogged {
     at: Option<Instant>,
-    /// How often the event has happened since the last line.
     left_out: u64,
 }
 
 impl LogThrottle {
     /// Counts one more event. Returns `Some` if it should be logged, with the number of events that were not.
     pub fn line(&self) -> Option<u64> {
-        let mut said = lock(&self.0);
-        if said.at.is_some_and(|at| at.elapsed() < LINE_EVERY) {
-            said.left_out += 1;
+        let mut last = lock(&self.0);
+        if last.at.is_some_and(|at| at.elapsed() < LINE_EVERY) {
+            last.left_out += 1;
             return None;
         }
-        said.at = Some(Instant::now());
-        Some(std::mem::take(&mut said.left_out))
+        last.at = Some(Instant::now());
+        Some(std::mem::take(&mut last.left_out))
     }
 }

@@ -25,7 +25,6 @@ pub struct Excerpt {
     pub raised: Vec<RaisedLevel>,
 }
 
-/// A line of the log in memory, with its number and size.
 struct BufferedLine {
     number: u64,
     bytes: usize,

@@ -14,7 +14,6 @@ use prometheus_client::registry::Registry;
 use crate::telemetry::timeline::CommitLatencyTotals;
 use crate::telemetry::{lock, wall_us};
 
-/// Upper bounds of buckets, in seconds.
 pub(in crate::telemetry) const BOUNDS: [f64; 19] = [
     0.00001, 0.00005, 0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25,
     0.5, 1.0, 2.5, 5.0, 10.0, 60.0,
@@ -33,7 +32,6 @@ pub(in crate::telemetry) fn measure_syncs() {
     crate::disk::posix::SYNC_OBSERVER.get_or_init(|| note_fsync);
 }
 
-/// Records the duration of a sync of the file with this name.
 pub(super) fn note_fsync(name: &str, took: Duration) {
     let file = match name {
         _ if name.ends_with(".durus") => "data",
@@ -58,7 +56,7 @@ pub fn reason_name(reason: Reason) -> String {
 pub struct EventMetrics {
     pub started_wall_us: u64,
     pub commit: Histogram,
-    /// The histograms in `by_part`, one for each phase of a commit, in the order of the phases.
+    /// The histograms in `commit_phase_durations`, one for each phase of a commit, in the order of the phases.
     pub parts: [(&'static str, Histogram); 3],
     pub load: Histogram,
     pub sync: Histogram,
@@ -72,7 +70,6 @@ pub struct EventMetrics {
     conflicts: Labelled<Counter>,
     packs: Labelled<Counter>,
     elections: Family<[(&'static str, String); 1], Counter>,
-    /// The latency of commits since the last sample of the timeline.
     latency: Mutex<CommitLatencyTotals>,
 }
 

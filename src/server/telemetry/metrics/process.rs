@@ -22,13 +22,8 @@ pub(crate) fn put(started_wall_us: u64, out: &mut Exposition) {
 
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let number = |key: &str| -> Option<f64> {
-        status
-            .lines()
-            .find_map(|line| line.strip_prefix(key))?
-            .split_whitespace()
-            .next()?
-            .parse()
-            .ok()
+        let value = status.lines().find_map(|line| line.strip_prefix(key))?;
+        value.split_whitespace().next()?.parse().ok()
     };
     let bytes = |key| number(key).map(|kib| kib * 1024.0);
     let cpu = fs::read_to_string("/proc/self/stat").ok().and_then(|stat| cpu_seconds(&stat));

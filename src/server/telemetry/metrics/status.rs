@@ -90,7 +90,6 @@ fn backups(backups: &Backups, out: &mut Exposition) {
     }
 }
 
-/// The pack in progress, with the phase of each node.
 fn packing(nodes: &[NodePackProgress], out: &mut Exposition) {
     let phases = || nodes.iter().map(|node| (node, node.phase_name()));
     metrics! { out;

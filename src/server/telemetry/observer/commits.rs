@@ -24,7 +24,6 @@ pub(super) struct CommitTracer {
     pub is_master: bool,
 }
 
-/// A commit that a slave has appended, and when it did so.
 struct SlaveCommitTrace {
     id: CommitId,
     seq: Seq,
@@ -53,14 +52,16 @@ impl CommitTracer {
         self.is_master = true;
     }
 
-    pub fn on_conflict(&mut self, id: CommitId, why: ConflictCause, to: &TelemetrySinks) {
+    pub fn on_conflict(&mut self, id: CommitId, why: ConflictCause, sinks: &TelemetrySinks) {
         self.arrived.remove(&id);
-        to.measures.conflict(why).inc();
+        sinks.measures.conflict(why).inc();
     }
 
-    pub fn on_appended(&mut self, id: CommitId, seq: Seq, now: Now, to: &TelemetrySinks) {
-        let is_wanted =
-            || to.control.may_debug() || to.traces.as_ref().is_some_and(|traces| traces.wants(id));
+    pub fn on_appended(&mut self, id: CommitId, seq: Seq, now: Now, sinks: &TelemetrySinks) {
+        let is_wanted = || {
+            sinks.control.may_debug()
+                || sinks.traces.as_ref().is_some_and(|traces| traces.wants(id))
+        };
         match self.arrived.remove(&id) {
             Some(arrived) => {
                 push(&mut self.open, CommitTrace { id, seq, arrived, appended: now, durable: None })
@@ -72,7 +73,7 @@ impl CommitTracer {
         }
     }
 
-    pub fn on_durable(&mut self, upto: Seq, now: Now, to: &TelemetrySinks) {
+    pub fn on_durable(&mut self, upto: Seq, now: Now, sinks: &TelemetrySinks) {
         let from = self.open.partition_point(|open| open.durable.is_some());
         for open in self.open.range_mut(from..).take_while(|open| open.seq <= upto) {
             open.durable = Some(now);
@@ -80,12 +81,12 @@ impl CommitTracer {
         while let Some(SlaveCommitTrace { id, seq, appended }) =
             self.copies.pop_front_if(|copy| copy.seq <= upto)
         {
-            debug!(to.log, "commit: copied"; "trace" => %id, "seq" => seq.0, "disk_us" => micros(appended, now));
-            span(id, Some(seq), "copy", (appended, now), to);
+            debug!(sinks.log, "commit: copied"; "trace" => %id, "seq" => seq.0, "disk_us" => micros(appended, now));
+            span(id, Some(seq), "copy", (appended, now), sinks);
         }
     }
 
-    pub fn on_acknowledged(&mut self, seq: Seq, now: Now, to: &TelemetrySinks) {
+    pub fn on_acknowledged(&mut self, seq: Seq, now: Now, sinks: &TelemetrySinks) {
         let at = self.open.binary_search_by_key(&seq, |open| open.seq).ok();
         let Some(CommitTrace { id, arrived, appended, durable, .. }) =
             at.and_then(|at| self.open.remove(at))
@@ -95,13 +96,13 @@ impl CommitTracer {
         // The slaves can be a majority before the master's own disk is done.
         let durable = durable.unwrap_or(now);
         let times = [(arrived, appended), (appended, durable), (durable, now)];
-        for ((part, histogram), (from, until)) in to.measures.parts.iter().zip(times) {
+        for ((part, histogram), (from, until)) in sinks.measures.parts.iter().zip(times) {
             histogram.observe(seconds(from, until));
-            span(id, Some(seq), part, (from, until), to);
+            span(id, Some(seq), part, (from, until), sinks);
         }
-        to.measures.note_latency(micros(arrived, now));
-        if to.control.may_debug() {
-            debug!(to.log, "commit: acknowledged";
+        sinks.measures.note_latency(micros(arrived, now));
+        if sinks.control.may_debug() {
+            debug!(sinks.log, "commit: acknowledged";
                 "trace" => %id, "seq" => seq.0, "queue_us" => micros(arrived, appended),
                 "disk_us" => micros(appended, durable), "quorum_us" => micros(durable, now));
         }
@@ -112,23 +113,23 @@ impl CommitTracer {
         id: CommitId,
         seq: Option<Seq>,
         (since, now): (Now, Now),
-        to: &TelemetrySinks,
+        sinks: &TelemetrySinks,
     ) {
         if seq.is_some() {
-            to.measures.commits.inc();
-            to.measures.commit.observe(seconds(since, now));
+            sinks.measures.commits.inc();
+            sinks.measures.commit.observe(seconds(since, now));
             if self.is_master {
                 // The commit was counted when acknowledged, but may have waited for an election before it arrived.
-                to.measures.note_slowest(micros(since, now))
+                sinks.measures.note_slowest(micros(since, now))
             } else {
-                to.measures.note_latency(micros(since, now))
+                sinks.measures.note_latency(micros(since, now))
             }
         }
-        if to.control.may_debug() {
-            debug!(to.log, "commit: answered"; "trace" => %id, "seq" => seq.map(|seq| seq.0), "stored" => seq.is_some(),
-                "took_us" => micros(since, now));
+        if sinks.control.may_debug() {
+            debug!(sinks.log, "commit: answered"; "trace" => %id, "seq" => seq.map(|seq| seq.0),
+                "stored" => seq.is_some(), "took_us" => micros(since, now));
         }
-        span(id, seq, "commit", (since, now), to);
+        span(id, seq, "commit", (since, now), sinks);
     }
 }
 
@@ -144,20 +145,15 @@ fn span(
     seq: Option<Seq>,
     name: &'static str,
     (from, until): (Now, Now),
-    to: &TelemetrySinks,
+    sinks: &TelemetrySinks,
 ) {
-    let Some(traces) = to.traces.as_ref().filter(|traces| traces.wants(id)) else { return };
+    let Some(traces) = sinks.traces.as_ref().filter(|traces| traces.wants(id)) else { return };
     let attribute = match seq {
         Some(seq) => ("packmaster.seq", seq.to_string()),
         None => ("packmaster.outcome", "conflict".to_owned()),
     };
     let trace = u128::from_be_bytes(id.0);
     let wall_us = (from.wall_us, until.wall_us);
-    traces.put(Span {
-        trace,
-        name,
-        is_root: name == "commit",
-        wall_us,
-        attributes: vec![attribute],
-    });
+    let is_root = name == "commit";
+    traces.put(Span { trace, name, is_root, wall_us, attributes: vec![attribute] });
 }

@@ -32,7 +32,7 @@ impl DecisionLogger {
         DecisionLogger { node: node.to_owned(), started_wall_us, election: None }
     }
 
-    pub fn on_decided(&mut self, decided: &DecisionMilestone, now: Now, to: &TelemetrySinks) {
+    pub fn on_decided(&mut self, decided: &DecisionMilestone, now: Now, sinks: &TelemetrySinks) {
         let kind = DecisionKind::of(&decided.what);
         if kind == DecisionKind::Fence {
             self.election = Some(ElectionTrace {
@@ -48,38 +48,38 @@ impl DecisionLogger {
         }
         let election =
             self.election.as_mut().filter(|election| election.fence.epoch == decided.epoch);
-        log(decided, election.as_deref(), to);
+        log(decided, election.as_deref(), sinks);
         match (kind, election) {
             (DecisionKind::Fence, Some(election)) => {
-                _ = to.measures.election(election.reason).inc()
+                _ = sinks.measures.election(election.reason).inc()
             }
             (DecisionKind::Elect, Some(election)) => election.elected_us = now.wall_us,
             (DecisionKind::Opened, Some(election)) => {
                 if election.reason != Reason::Bootstrap {
-                    to.measures.failover.observe(decided.clients_waited_us as f64 / 1e6);
+                    sinks.measures.failover.observe(decided.clients_waited_us as f64 / 1e6);
                 }
-                election.export(decided, decided.node.as_ref() == Some(&self.node), now, to);
+                election.export(decided, decided.node.as_ref() == Some(&self.node), now, sinks);
                 self.election = None;
             }
             // The first generation comes from no pack.
             (DecisionKind::Generation, Some(ElectionTrace { reason: Reason::Bootstrap, .. })) => {}
-            (DecisionKind::Generation, _) => _ = to.measures.pack("done").inc(),
-            (DecisionKind::PackCancel, _) => _ = to.measures.pack("cancelled").inc(),
-            (DecisionKind::PackInterrupted, _) => _ = to.measures.pack("interrupted").inc(),
+            (DecisionKind::Generation, _) => _ = sinks.measures.pack("done").inc(),
+            (DecisionKind::PackCancel, _) => _ = sinks.measures.pack("cancelled").inc(),
+            (DecisionKind::PackInterrupted, _) => _ = sinks.measures.pack("interrupted").inc(),
             _ => {}
         }
         match kind {
             DecisionKind::Generation | DecisionKind::PackCancel => {
-                _ = to.measures.pack_interruptions.set(0)
+                _ = sinks.measures.pack_interruptions.set(0)
             }
-            DecisionKind::PackInterrupted => _ = to.measures.pack_interruptions.inc(),
+            DecisionKind::PackInterrupted => _ = sinks.measures.pack_interruptions.inc(),
             _ => {}
         }
     }
 }
 
-fn log(decided: &DecisionMilestone, election: Option<&ElectionTrace>, to: &TelemetrySinks) {
-    let mut log = to.log.clone();
+fn log(decided: &DecisionMilestone, election: Option<&ElectionTrace>, sinks: &TelemetrySinks) {
+    let mut log = sinks.log.clone();
     if let Some(ElectionTrace { trace, reason, .. }) = election {
         log =
             log.new(slog::o!("reason" => reason_name(*reason), "trace" => format!("{trace:032x}")));
@@ -96,21 +96,22 @@ fn log(decided: &DecisionMilestone, election: Option<&ElectionTrace>, to: &Telem
 }
 
 impl ElectionTrace {
-    fn export(&self, opened: &DecisionMilestone, is_master: bool, now: Now, to: &TelemetrySinks) {
-        let Some(traces) = &to.traces else { return };
+    fn export(
+        &self,
+        opened: &DecisionMilestone,
+        is_master: bool,
+        now: Now,
+        sinks: &TelemetrySinks,
+    ) {
+        let Some(traces) = &sinks.traces else { return };
         let put = |name, wall_us| {
             let attributes = vec![
                 ("packmaster.epoch", opened.epoch.to_string()),
                 ("packmaster.reason", reason_name(self.reason)),
                 ("packmaster.why", self.fence.why.clone()),
             ];
-            traces.put(Span {
-                trace: self.trace,
-                name,
-                is_root: name == "failover",
-                wall_us,
-                attributes,
-            });
+            let is_root = name == "failover";
+            traces.put(Span { trace: self.trace, name, is_root, wall_us, attributes });
         };
         if is_master {
             let began_us = now.wall_us.saturating_sub(opened.clients_waited_us).min(self.fenced_us);

@@ -76,10 +76,8 @@ pub(super) fn count(measured: &Measured, is_master: bool, measures: &EventMetric
     measures.note_slowest(measured.slowest_commit_us);
     if !is_master {
         let sums = measured.commits.iter().map(|bucket| bucket.sum_us);
-        measures.note_latencies(
-            commits,
-            sums.fold(0, u64::saturating_add).min(u64::from(u32::MAX) << 8),
-        );
+        let sum_us = sums.fold(0, u64::saturating_add);
+        measures.note_latencies(commits, sum_us.min(u64::from(u32::MAX) << 8));
     }
 }
 

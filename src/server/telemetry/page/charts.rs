@@ -107,10 +107,12 @@ impl<'a> TimeAxis<'a> {
         let length_us = minutes * MINUTE_US;
         let from_us = page.wall_us.saturating_sub(length_us);
         let step_us = (length_us / POINTS).max(SAMPLE_EVERY.as_micros() as u64);
-        let shown =
+        let visible =
             &page.samples[page.samples.partition_point(|sample| sample.wall_us < from_us)..];
-        let points =
-            shown.chunk_by(|a, b| a.wall_us / step_us == b.wall_us / step_us).map(merge).collect();
+        let points = visible
+            .chunk_by(|a, b| a.wall_us / step_us == b.wall_us / step_us)
+            .map(merge)
+            .collect();
         let events =
             events.iter().filter(|event| event.ended_us.is_none_or(|end| end >= from_us)).collect();
         TimeAxis { from_us, length_us, step_us, points, events }
@@ -240,7 +242,6 @@ fn merge(samples: &[Sample]) -> Sample {
     merged
 }
 
-/// A vertical axis.
 #[derive(Clone, Copy)]
 enum VerticalScale {
     /// From 0 to this round number, chosen so that its half is round as well.
@@ -253,13 +254,9 @@ impl VerticalScale {
     fn count(most: u64) -> VerticalScale {
         let most = most.max(10) as f64;
         let unit = 10f64.powf(most.log10().floor());
-        VerticalScale::Count(
-            [1.0, 2.0, 3.0, 4.0, 6.0, 8.0]
-                .into_iter()
-                .find(|factor| factor * unit >= most)
-                .unwrap_or(10.0)
-                * unit,
-        )
+        let factors = [1.0, 2.0, 3.0, 4.0, 6.0, 8.0];
+        let factor = factors.into_iter().find(|factor| factor * unit >= most);
+        VerticalScale::Count(factor.unwrap_or(10.0) * unit)
     }
 
     fn milliseconds(least: f64, most: f64) -> VerticalScale {

@@ -13,7 +13,6 @@ const SHOWN: usize = 4;
 /// An election or a pack, as the status page shows it.
 #[derive(Debug)]
 pub struct Event {
-    /// The number of the event's first decision.
     pub number: u64,
     /// "election" or "pack".
     pub kind: &'static str,
