@@ -332,9 +332,7 @@ impl Writer {
         let FolderName { timeline, number, .. } = newest.name;
         let database = newest.name.database.clone().unwrap_or_else(|| file.database());
         let successor = FolderName::new(timeline, number + 1, base.clone(), database);
-        // One key must open a whole folder. What is left of a lost folder says nothing about its keys.
-        let has_same_keys = newest.furthest().0.is_none()
-            || newest.encryption()? == FolderRecipients::To(self.store.keys().names.clone());
+        let has_same_keys = self.has_same_recipients(newest)?;
         match relation {
             _ if is_other_cluster || split.is_some() => {}
             Continues if !has_same_keys => {
@@ -363,9 +361,25 @@ impl Writer {
             }
         }
         let name = FolderName::new(timeline + 1, number + 1, base.clone(), file.database());
+        self.start_timeline(listing, name, update)
+    }
+
+    fn start_timeline(
+        &mut self,
+        listing: ArchiveListing,
+        name: FolderName,
+        update: &ArchiveUpdateRequest,
+    ) -> Result<WriteOutcome, WriteError> {
+        let timeline = name.timeline;
         let written = self.begin(listing, name, update)?;
-        self.remarks.push(format!("the source was rolled back: timeline {} begins", timeline + 1));
+        self.remarks.push(format!("the source was rolled back: timeline {timeline} begins"));
         Ok(written)
+    }
+
+    /// One key must open a whole folder. What is left of a lost folder says nothing about its keys.
+    fn has_same_recipients(&self, folder: &Folder) -> Result<bool> {
+        Ok(folder.furthest().0.is_none()
+            || folder.encryption()? == FolderRecipients::To(self.store.keys().names.clone()))
     }
 
     fn start_archive(
