@@ -103,14 +103,12 @@ pub(crate) struct ClusterClockEstimator {
     own: Now,
     /// The clocks of the other nodes, and when each was reported.
     others: BTreeMap<NodeId, (i64, Now)>,
-    /// This node's own clock at the last comparison.
     compared: Option<Now>,
     /// The offset of the clock in use; `None` if that is this node's own clock.
     chosen: Option<i64>,
     last_agreed: Option<i64>,
     /// The jump filter for the agreed time. `None` until a majority has agreed.
     filter: Option<ClockJumpFilter>,
-    /// Several clocks have agreed in this process.
     was_confirmed: bool,
     /// Other clocks are known, but no majority agrees.
     is_disputed: bool,
@@ -119,7 +117,6 @@ pub(crate) struct ClusterClockEstimator {
 }
 
 impl ClusterClockEstimator {
-    /// What this node's own clock shows.
     pub fn own_us(&self) -> u64 {
         self.own.wall_us
     }
@@ -157,14 +154,16 @@ impl ClusterClockEstimator {
         });
         let last = offset(Now { wall_us: last_us, ..now });
         let nearest = candidates().min_by_key(|clock| clock.abs_diff(last));
-        self.chosen = agreed.or(self.last_agreed).or(nearest).filter(|clock| !agree(*clock, own));
-        self.chosen.take_if(|_| mutant!(OwnClockBelieved));
+        let best = agreed.or(self.last_agreed).or(nearest);
+        self.chosen = best.filter(|clock| !agree(*clock, own) && !mutant!(OwnClockBelieved));
+
         self.is_disputed = agreed.is_none() && votes.len() > 1;
         let Some(agreed) = agreed else { return };
         self.last_agreed = Some(agreed);
         let now = self.now();
         // Several clocks that agree at a start need no further proof.
-        if voters.len() > 1 && !std::mem::replace(&mut self.was_confirmed, true) {
+        if voters.len() > 1 && !self.was_confirmed {
+            self.was_confirmed = true;
             self.filter = Some(ClockJumpFilter::starting(now, 0));
         }
         let known_us = self.believed_before_us.unwrap_or(last_us);
@@ -196,7 +195,6 @@ impl ClusterClockEstimator {
         now.wall_us.max(jumped.map_or(0, |filter| wall_us(filter.believed, now)))
     }
 
-    /// Why the time is in doubt, for people.
     pub fn doubt(&self) -> Option<String> {
         if self.is_disputed {
             return Some("no majority of the nodes' clocks agrees".to_owned());

@@ -77,10 +77,8 @@ pub const CLAIM_REPEATS: u32 = 3;
 pub const CLAIM_MS: u64 = 200;
 /// A claim that is not repeated for this many milliseconds is forgotten.
 pub const CLAIM_STALE_MS: u64 = 1000;
-/// Longest text of an oddity, in bytes.
 const TEXT_MAX: usize = 300;
 
-/// An implausible number.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ImplausibleNumber {
     /// Its name, such as "term".
@@ -151,10 +149,10 @@ impl ClaimCount {
 impl PeerClaimCounter {
     /// Records that the peer has made the claim once more. Returns true if the claim is accepted.
     pub fn make(&mut self, from: NodeId, claim: PeerClaimKind, now: Now) -> bool {
-        let fresh = ClaimCount { first: now, last: now, times: 0 };
-        let made = self.made.entry((from, claim)).or_insert(fresh);
+        let fresh = || ClaimCount { first: now, last: now, times: 0 };
+        let made = self.made.entry((from, claim)).or_insert_with(fresh);
         if !made.is_fresh(now) {
-            *made = ClaimCount { first: now, last: now, times: 0 };
+            *made = fresh();
         }
         made.last = now;
         made.times += 1;
@@ -204,13 +202,12 @@ impl PeerOddityLog {
         let key = (from, kind.category().into());
         let known = self.peers.get(&key);
         let times = known.map_or(0, |oddity| oddity.times) + 1;
-        let news =
+        let should_log =
             known.is_none_or(|oddity| oddity.text != text || now.since_ms(oddity.last) >= AGAIN_MS);
         self.peers.insert(key, PeerOddity { cause, text: text.to_string(), last: now, times });
-        news
+        should_log
     }
 
-    /// Removes an oddity that no longer applies.
     pub fn forget(&mut self, from: NodeId, kind: OddityKind) {
         self.peers.remove(&(from, kind.into()));
     }

@@ -83,7 +83,7 @@ pub fn negotiate(hello: &Hello) -> Result<u32, NoSharedProtocol> {
     PROTOCOLS.shared_with(theirs).ok_or_else(|| {
         let program = match hello.program_version.as_str() {
             "" => "of an unknown version".to_owned(),
-            told => printable(&told.chars().take(32).collect::<String>()),
+            reported => printable(&reported.chars().take(32).collect::<String>()),
         };
         NoSharedProtocol { program, theirs }
     })

@@ -21,7 +21,7 @@ enum ArchiverFitness {
 
 impl ArchiverFitness {
     fn of(view: &ControllerView<'_>, id: NodeId) -> ArchiverFitness {
-        let Some(beat) = view.beat(id).filter(|_| view.is_alive(id)) else {
+        let Some(beat) = view.live_heartbeat(id) else {
             return ArchiverFitness::Silent;
         };
         if !beat.in_step || beat.quarantined.is_some() {
@@ -59,11 +59,9 @@ impl Controller {
         if view.state.setting(ARCHIVE_URL).is_none() {
             return;
         }
-        let present = view.state.archiver().map(|id| (ArchiverFitness::of(view, id), id));
-        let all = view
-            .state
-            .data_members()
-            .map(|member| (ArchiverFitness::of(view, member.id), member.id));
+        let with_fitness = |id| (ArchiverFitness::of(view, id), id);
+        let present = view.state.archiver().map(with_fitness);
+        let all = view.state.data_members().map(|member| with_fitness(member.id));
         let best = all.filter(|(fitness, _)| *fitness > ArchiverFitness::Behind).max();
         let Some((_, node)) = best.filter(|best| present.is_none_or(|present| best.0 > present.0))
         else {
@@ -73,9 +71,9 @@ impl Controller {
         let since = *self.archiver_unfit.get_or_insert(view.now);
         let mut why = format!("{} writes to the archive", name(view, node));
         if let Some((fitness, id)) = present {
-            let waits = fitness > ArchiverFitness::Silent
+            let must_wait = fitness > ArchiverFitness::Silent
                 && view.now.since_ms(since) < ARCHIVER_PATIENCE_MS;
-            if waits || mutant!(ArchiverNotReplaced) {
+            if must_wait || mutant!(ArchiverNotReplaced) {
                 return;
             }
             why += &format!(", since {} {}", name(view, id), fitness.text());

@@ -23,14 +23,13 @@ pub use super::promote::may_promote;
 use super::stalls::{self, StallFailoverState};
 pub use super::timing::Timing;
 pub use super::view::ControllerView;
-use crate::control::{AUTOMATIC, ElectionPhase, LOW_SPACE_LEVEL};
+use crate::control::{AUTOMATIC, ElectionPhase, LOW_SPACE_LEVEL, Member};
 use crate::delays::{FENCE_AGAIN_MS, PROPOSE_AGAIN_MS, RetryTimer};
 use crate::plausible::EPOCH_AHEAD_MAX;
 use crate::policy::commit_space;
 use crate::policy::quorums::reports_needed;
 use crate::types::{BootId, Epoch, Generation, NodeId, Now, PackId};
 
-/// What the caller must do.
 #[derive(Debug, PartialEq)]
 pub enum ControllerAction {
     Propose(Kind),
@@ -81,7 +80,6 @@ pub struct Controller {
     election: Option<OpeningProgress>,
     /// Since when a node has reported that it left this epoch, although the epoch is open.
     broken: Option<(Epoch, Now)>,
-    /// When this leader first saw that the present epoch is open.
     pub(super) opened: Option<(Epoch, Now)>,
     /// Since when clients have been waiting for a master.
     pub(super) outage: Option<Now>,
@@ -95,7 +93,6 @@ pub struct Controller {
     pub(super) recovered: ElectionRateLimiter,
     /// Limits how often a dropped voter is made a voter again.
     pub(super) admitted: ElectionRateLimiter,
-    /// Since when another node would be a better archiver.
     pub(super) archiver_unfit: Option<Now>,
 }
 
@@ -106,8 +103,8 @@ impl Controller {
     }
 
     /// Asks for a promote. `epoch` and `now` are those of the request.
-    pub fn ask_promote(&mut self, asked: PromoteRequest, epoch: Epoch, now: Now) {
-        self.promote = Some(PendingPromotion::new(asked, epoch, now));
+    pub fn ask_promote(&mut self, request: PromoteRequest, epoch: Epoch, now: Now) {
+        self.promote = Some(PendingPromotion::new(request, epoch, now));
     }
 
     /// The last promote that this leader was asked for, for its heartbeats.
@@ -140,12 +137,9 @@ impl Controller {
                 if out.is_empty() {
                     self.packing(view, &mut out);
                 }
-                if out.is_empty()
-                    && self
-                        .proposed
-                        .as_ref()
-                        .is_none_or(|(_, sent)| sent.is_due(PROPOSE_AGAIN_MS, view.now))
-                {
+                let is_due =
+                    |(_, sent): &(Kind, RetryTimer)| sent.is_due(PROPOSE_AGAIN_MS, view.now);
+                if out.is_empty() && self.proposed.as_ref().is_none_or(is_due) {
                     self.name_archiver(view, &mut out);
                 }
             }
@@ -155,11 +149,8 @@ impl Controller {
     }
 
     fn bootstrap(&mut self, view: &ControllerView<'_>, out: &mut Vec<ControllerAction>) {
-        let everybody = view
-            .state
-            .members()
-            .all(|member| member.disk_uuid.is_some() && view.is_alive(member.id));
-        if !everybody {
+        let is_up = |member: &Member| member.disk_uuid.is_some() && view.is_alive(member.id);
+        if !view.state.members().all(is_up) {
             return;
         }
         let known = |id| view.beat(id).map(|beat| beat.command_level);
@@ -209,7 +200,6 @@ impl Controller {
         self.outage.get_or_insert(now);
     }
 
-    /// Asks the voters whose reports are missing or do not count.
     fn ask_voters(
         &mut self,
         epoch: Epoch,
@@ -231,44 +221,46 @@ impl Controller {
         self.promote.take_if(|promote| Some(promote.asked.target) == fence.target);
         let since = self.fence.expect("just set").1;
         let voters = view.state.voters();
-        let fits =
+        let is_current =
             |report: &VoterPositionReport| report.epoch == epoch || mutant!(OldReportsCounted);
         // Drops the report of a process that has restarted since, so that the new process is asked. A process that was
         // being stopped could not become master; the new one may. Nothing is lost by this: the promise was durable and
         // binds the new process as well, and an elected process that is gone is no master.
-        let gone = |id: &NodeId, report: &VoterPositionReport| {
+        let has_restarted = |id: &NodeId, report: &VoterPositionReport| {
             view.beat(*id).is_some_and(|beat| {
                 beat.boot != report.boot.0
                     && beat.promised == epoch.0
                     && !mutant!(GoneStillReported)
             })
         };
-        self.reports.retain(|id, report| fits(report) && voters.contains(id) && !gone(id, report));
+        self.reports.retain(|id, report| {
+            is_current(report) && voters.contains(id) && !has_restarted(id, report)
+        });
         self.ask_voters(epoch, view, out);
         let waited_ms = view.now.since_ms(since);
         let limit_ms = view.phase_limit_ms(view.timing.open_timeout_ms);
         // If the others cannot elect a master in time, all reports count again.
-        let mut left_out = stalls::left_out(view, fence);
-        left_out.retain(|_| waited_ms < limit_ms);
+        let left_out =
+            if waited_ms < limit_ms { stalls::left_out(view, fence) } else { Vec::new() };
         let mut reports = self.reports.clone();
         reports.retain(|voter, _| !left_out.contains(voter));
         let awaited = |voter: &NodeId| {
             !reports.contains_key(voter) && view.is_alive(*voter) && !left_out.contains(voter)
         };
-        let awaits = voters.iter().any(awaited);
+        let is_any_awaited = voters.iter().any(awaited);
         let is_expected = |voter: &NodeId| awaited(voter) && !view.health.is_overdue(*voter);
         if waited_ms < view.timing.report_grace_ms && voters.iter().any(is_expected) {
             return;
         }
         // The administrator has chosen this node, so it gets as much time as an elected master gets to open.
-        let promoted = fence
-            .target
-            .filter(|target| fence.reason == Reason::Promote && voters.contains(target));
-        if waited_ms < limit_ms && promoted.as_ref().is_some_and(is_expected) {
+        let is_promoted =
+            |target: &NodeId| fence.reason == Reason::Promote && voters.contains(target);
+        if waited_ms < limit_ms && fence.target.iter().filter(|id| is_promoted(id)).any(is_expected)
+        {
             return;
         }
-        let all_in = !awaits || waited_ms >= limit_ms;
-        let verdict = election::decide(view.state, fence, &reports, all_in);
+        let is_final = !is_any_awaited || waited_ms >= limit_ms;
+        let verdict = election::decide(view.state, fence, &reports, is_final);
         if !left_out.is_empty() && !matches!(verdict, ElectionOutcome::Elect(_)) {
             return;
         }
@@ -279,7 +271,7 @@ impl Controller {
         match verdict {
             ElectionOutcome::Wait => {}
             // A running node has not reported yet.
-            ElectionOutcome::Blocked(_) if awaits => {}
+            ElectionOutcome::Blocked(_) if is_any_awaited => {}
             ElectionOutcome::Blocked(why) | ElectionOutcome::Alarm(why) => self.alarm(why, out),
             ElectionOutcome::Elect(elect) => self.propose(view, Kind::Elect(elect), out),
             // The file's epochs were not known when this epoch was fenced.
@@ -297,8 +289,7 @@ impl Controller {
             self.election = Some(OpeningProgress::new(epoch, view.now));
         }
         let (master, boot) = view.state.master().expect("a master was elected");
-        let beat = view.beat(master);
-        if let Some(beat) = beat.filter(|beat| beat.boot == boot.0)
+        if let Some(beat) = view.beat(master).filter(|beat| beat.boot == boot.0)
             && (beat.open || beat.ready_seq != 0)
             && beat.promised == epoch.0
         {
@@ -313,9 +304,9 @@ impl Controller {
             return;
         }
         let restarted = restarted_master(view).is_some();
-        let opinions = failure_votes(view, master, view.timing.silence_ms);
+        let votes = failure_votes(view, master, view.timing.silence_ms);
         let dead =
-            opinions.refused >= reports_needed(view.state.voters().len(), view.state.may_shrink());
+            votes.refused >= reports_needed(view.state.voters().len(), view.state.may_shrink());
         let election = self.election.as_mut().expect("just set");
         let stuck = election.stuck(view, master);
         let why = match (restarted, dead, stuck) {
@@ -378,10 +369,8 @@ impl Controller {
         match promote.step(view, master) {
             PromoteStep::Waits | PromoteStep::Over => {}
             PromoteStep::BeginsToWait { lacks_bytes } => {
-                out.push(ControllerAction::PromoteWaits {
-                    target: promote.asked.target,
-                    lacks_bytes,
-                });
+                let target = promote.asked.target;
+                out.push(ControllerAction::PromoteWaits { target, lacks_bytes });
             }
             PromoteStep::Cancelled { why } => {
                 let PromoteRequest { target, asked_by, .. } = promote.asked.clone();
@@ -425,8 +414,7 @@ impl Controller {
 
     fn broken_epoch(&self, view: &ControllerView<'_>, master: NodeId) -> Option<String> {
         let epoch = view.state.epoch();
-        let says = |id: NodeId| view.beat(id).filter(|_| view.is_alive(id));
-        let beat = says(master);
+        let beat = view.live_heartbeat(master);
         if let Some(beat) = beat.filter(|beat| !beat.open || beat.promised != epoch.0) {
             return Some(format!(
                 "{} is the master of epoch {epoch} but reports that it is not: it has promised epoch {} and is {}",
@@ -440,8 +428,9 @@ impl Controller {
                 && beat.promised - epoch.0 <= EPOCH_AHEAD_MAX
                 && beat.quarantined.is_none()
         };
-        let left = |id: NodeId| says(id).filter(ahead).map(|beat| (id, beat.promised));
-        let (id, promised) = view.state.voters().into_iter().find_map(left)?;
+        let promise_ahead =
+            |id| view.live_heartbeat(id).filter(ahead).map(|beat| (id, beat.promised));
+        let (id, promised) = view.state.voters().into_iter().find_map(promise_ahead)?;
         Some(format!(
             "{} has promised epoch {promised}, which was never decided, and accepts nothing in epoch {epoch}",
             name(view, id)
@@ -461,29 +450,22 @@ impl Controller {
         let enough = reports_needed(voters.len(), view.state.may_shrink());
         let patient_ms = view.timing.patient_silence_ms(view.state);
         let silence_ms = patient_ms.unwrap_or(view.timing.silence_ms);
-        let opinions = failure_votes(view, master, silence_ms);
         let who = name(view, master);
-        let (reason, why) = if opinions.refused >= enough {
-            let why = format!(
-                "{who} is down: {} of {} voters cannot connect to it",
-                opinions.refused,
-                voters.len()
-            );
+        let FailureVotes { refused, silent, overdue, .. } = failure_votes(view, master, silence_ms);
+        let unheard = refused + silent;
+        let total = voters.len();
+        let (reason, why) = if refused >= enough {
+            let why = format!("{who} is down: {refused} of {total} voters cannot connect to it");
             (Reason::MasterDead, why)
-        } else if opinions.refused + opinions.silent >= enough {
+        } else if unheard >= enough {
             let why = format!(
-                "{} of {} voters have heard nothing from {who} for {silence_ms} ms",
-                opinions.refused + opinions.silent,
-                voters.len()
+                "{unheard} of {total} voters have heard nothing from {who} for {silence_ms} ms"
             );
             (Reason::MasterSilent, why)
-        } else if patient_ms.is_none()
-            && opinions.refused + opinions.silent + opinions.overdue >= enough
-        {
+        } else if patient_ms.is_none() && unheard + overdue >= enough {
             let why = format!(
-                "{} of {} voters have heard nothing from {who} for much longer than usual",
-                opinions.refused + opinions.silent + opinions.overdue,
-                voters.len()
+                "{} of {total} voters have heard nothing from {who} for much longer than usual",
+                unheard + overdue
             );
             (Reason::MasterSilent, why)
         } else {
@@ -502,12 +484,10 @@ impl Controller {
         master: NodeId,
         out: &mut Vec<ControllerAction>,
     ) -> bool {
-        let is_elected = |beat: &&Beat| view.state.master() == Some((master, BootId(beat.boot)));
-        let Some(beat) =
-            view.beat(master).filter(is_elected).filter(|beat| !beat.failing.is_empty())
-        else {
+        let Some(beat) = view.beat(master) else { return false };
+        if view.state.master() != Some((master, BootId(beat.boot))) || beat.failing.is_empty() {
             return false;
-        };
+        }
         // The election would cancel the pack that is about to free space.
         if view.state.pack().is_some() && commit_space::is_only_nearly_full(beat) {
             return false;
@@ -555,11 +535,13 @@ impl Controller {
         let known = |beat: &Beat| beat.promised.max(epoch_of_file(beat));
         let beats = || view.state.members().filter_map(|member| view.beat(member.id));
         // Ignores epochs far ahead: one forged number near the end of the range would exhaust the range.
-        let believed = |epoch: &u64| epoch.saturating_sub(present) <= EPOCH_AHEAD_MAX;
+        let is_plausible = |epoch: &u64| epoch.saturating_sub(present) <= EPOCH_AHEAD_MAX;
         let own = view.beat(view.me).map_or(0, epoch_of_file);
-        let highest = beats().map(known).filter(believed).max().unwrap_or(0).max(own);
-        let switch = view.state.pack().filter(|_| fence.reason() == Reason::GenerationSwitch);
-        let pack = switch.map_or(0, |pack| pack.id.0);
+        let highest = beats().map(known).filter(is_plausible).max().unwrap_or(0).max(own);
+        let pack = match view.state.pack() {
+            Some(pack) if fence.reason() == Reason::GenerationSwitch => pack.id.0,
+            _ => 0,
+        };
         let fence = FenceCommand { pack, epoch: highest.max(present) + 1, ..fence };
         self.propose(view, Kind::Fence(fence), out);
     }
@@ -570,11 +552,11 @@ impl Controller {
         kind: Kind,
         out: &mut Vec<ControllerAction>,
     ) {
-        let again = self.proposed.as_ref().is_some_and(|(last, sent)| {
+        let is_pending = self.proposed.as_ref().is_some_and(|(last, sent)| {
             std::mem::discriminant(last) == std::mem::discriminant(&kind)
                 && !sent.is_due(PROPOSE_AGAIN_MS, view.now)
         });
-        if !again {
+        if !is_pending {
             self.proposed = Some((kind.clone(), RetryTimer::since(view.now)));
             out.push(ControllerAction::Propose(kind));
         }
@@ -608,7 +590,7 @@ fn restarted_master<'a>(view: &'a ControllerView<'_>) -> Option<&'a Beat> {
 }
 
 pub(super) fn name(view: &ControllerView<'_>, id: NodeId) -> String {
-    view.state.member(id).map_or_else(|| format!("node {id}"), |member| member.name.clone())
+    view.state.name_of(id)
 }
 
 /// The epoch of the newest transaction in the node's file. A file from another cluster brings its own epochs.

@@ -87,6 +87,7 @@ pub enum ElectionOutcome {
 }
 
 /// The proof that the reports are enough.
+#[derive(Default)]
 struct QuorumProof {
     /// Recovering voters that count with their bounds.
     bounded: Vec<NodeId>,
@@ -94,36 +95,34 @@ struct QuorumProof {
     lives: Option<BootId>,
 }
 
-/// Decides about the election. With `all_in`, it does not wait for more reports.
+/// Decides about the election. With `is_final`, it does not wait for more reports.
 pub fn decide(
     state: &State,
     fence: &PendingElection,
     reports: &BTreeMap<NodeId, VoterPositionReport>,
-    all_in: bool,
+    is_final: bool,
 ) -> ElectionOutcome {
     let voters = state.voters();
-    let counted: BTreeMap<NodeId, &VoterPositionReport> = reports
-        .iter()
-        .filter(|(_, report)| report.counts(state))
-        .map(|(id, report)| (*id, report))
-        .collect();
+    let mut counted = BTreeMap::from_iter(reports.iter().map(|(id, report)| (*id, report)));
+    counted.retain(|_, report| report.counts(state));
     if state.generation().is_none() {
         return decide_first(state, fence, &counted);
     }
     let next = next_voters(state, fence, &counted);
-    let (next, counted, needed) = match without_the_others(state, &next, &counted, all_in) {
+    let (next, counted, needed) = match without_the_others(state, &next, &counted, is_final) {
         Some((next, half)) => (next, half, reports_needed(voters.len(), true)),
         None => (next, counted, majority(voters.len())),
     };
-    let alone = !counted.is_empty() && mutant!(FenceWithoutMajority);
-    let clean = counted.len() >= needed || alone;
-    let enough = match clean {
-        true => Some(QuorumProof { bounded: Vec::new(), lives: None }),
-        false if !all_in => return ElectionOutcome::Wait,
-        false => damaged::enough(state, reports, &counted)
-            .or_else(|| half_is_enough(state, reports, &counted)),
+    let proof = if counted.len() >= needed || (!counted.is_empty() && mutant!(FenceWithoutMajority))
+    {
+        Some(QuorumProof::default())
+    } else if is_final {
+        damaged::enough(state, reports, &counted)
+            .or_else(|| half_is_enough(state, reports, &counted))
+    } else {
+        return ElectionOutcome::Wait;
     };
-    let Some(QuorumProof { bounded, lives }) = enough else {
+    let Some(proof) = proof else {
         return damaged::blocked(state, reports, &counted)
             .map_or(ElectionOutcome::Wait, ElectionOutcome::Blocked);
     };
@@ -140,29 +139,14 @@ pub fn decide(
         .expect("a majority is not empty");
     let holder = holder.unwrap_or(greatest_of);
     let switch = agreed_switch(state, fence, &counted, voters.len());
-    let candidates = counted.iter().filter(|(id, report)| {
-        may_lead(state, **id, report)
+    let mut candidates = counted.clone();
+    candidates.retain(|id, report| {
+        may_lead(state, *id, report)
             && next.contains(id)
             && is_sound(report, voters.len())
             && switch.as_ref().is_none_or(|next| has_next(report, fence, next))
     });
-    let compared = |id: NodeId, report: &VoterPositionReport| {
-        let requested = Some(id) == fence.target;
-        let position = if position_counts(fence.reason, requested, report.failing) {
-            &report.position
-        } else {
-            &greatest
-        };
-        let master = state.mastership().is_some_and(|before| before.master == id);
-        let order = order(&position.tip);
-        CandidateRank { order, requested, master, ..candidate(state, id, report) }
-            .during(state.maintenance())
-    };
-    let candidates: Vec<CandidateRank> =
-        candidates.map(|(id, report)| compared(*id, report)).collect();
-    let Some((winner, report)) =
-        best(&candidates, fence.reason).map(|chosen| (&chosen.node, counted[&chosen.node]))
-    else {
+    let Some(winner) = choose_winner(state, fence, &candidates, &greatest) else {
         // A node that is shutting down may become master after its restart.
         let may_lead_later = |id: &NodeId| is_meant_to_lead(state, *id);
         return if counted.keys().any(may_lead_later) {
@@ -171,29 +155,53 @@ pub fn decide(
             ElectionOutcome::Alarm("none of the voters that reported may be master".into())
         };
     };
-    let current = || state.generation().map(record_message);
-    let generation = switch.or_else(current).expect("checked above");
-    let mut elect = elect(state, fence, *winner, report, generation, holder, &greatest, &counted);
+    let generation =
+        switch.or_else(|| state.generation().map(record_message)).expect("checked above");
+    let mut elect = elect(state, fence, winner, generation, holder, &greatest, &counted);
     elect.voters = next.iter().map(|id| id.0).collect();
     if next != voters {
-        let names: Vec<String> = next.iter().map(|id| name(state, *id)).collect();
+        let names: Vec<String> = next.iter().map(|id| state.name_of(*id)).collect();
         elect.why.push_str(&format!("; data voters: {}", names.join(", ")));
     }
-    elect.reported.extend(bounded.iter().map(|id| id.0));
-    elect.lives = lives.map_or(0, |boot| boot.0);
-    for id in bounded {
-        let Some(bound) = reports[&id].bound.map(|bound| bound.tip) else { continue };
-        elect.why.push_str(&format!(
-            ", and {}, whose damaged file went up to epoch {} seq {}",
-            name(state, id),
-            bound.epoch,
-            bound.seq
-        ));
-    }
-    if lives.is_some() {
-        elect.why.push_str("; the last elected process still runs and has everything");
-    }
+    add_quorum_proof(&mut elect, proof, state, reports);
     ElectionOutcome::Elect(elect)
+}
+
+fn choose_winner(
+    state: &State,
+    fence: &PendingElection,
+    candidates: &CountedReports<'_>,
+    greatest: &Position,
+) -> Option<NodeId> {
+    let ranks = Vec::from_iter(candidates.iter().map(|(&id, report)| {
+        let requested = Some(id) == fence.target;
+        let is_compared = position_counts(fence.reason, requested, report.failing);
+        let order = order(if is_compared { &report.position.tip } else { &greatest.tip });
+        let master = state.mastership().is_some_and(|before| before.master == id);
+        CandidateRank { order, requested, master, ..candidate(state, id, report) }
+            .during(state.maintenance())
+    }));
+    best(&ranks, fence.reason).map(|winner| winner.node)
+}
+
+fn add_quorum_proof(
+    elect: &mut Elect,
+    proof: QuorumProof,
+    state: &State,
+    reports: &BTreeMap<NodeId, VoterPositionReport>,
+) {
+    for id in proof.bounded {
+        elect.reported.push(id.0);
+        let Some(bound) = reports[&id].bound else { continue };
+        let Tip { epoch, seq, .. } = bound.tip;
+        let name = state.name_of(id);
+        elect.why +=
+            &format!(", and {name}, whose damaged file went up to epoch {epoch} seq {seq}");
+    }
+    if let Some(boot) = proof.lives {
+        elect.lives = boot.0;
+        elect.why += "; the last elected process still runs and has everything";
+    }
 }
 
 /// Accepts clean reports from half of an even number of voters, since they have every commit. The voters stay the same,
@@ -209,7 +217,7 @@ fn half_is_enough(
     let is_enough = counted.len() >= reports_needed(voters, true)
         && counted.len() + recovering.count() >= majority(voters)
         && !mutant!(HalfNeverEnough);
-    is_enough.then(|| QuorumProof { bounded: Vec::new(), lives: None })
+    is_enough.then(QuorumProof::default)
 }
 
 /// The data voters of the new epoch: those that the fence asks for, if one of them can be master.
@@ -229,7 +237,7 @@ fn without_the_others<'a>(
     state: &State,
     next: &[NodeId],
     counted: &CountedReports<'a>,
-    all_in: bool,
+    is_final: bool,
 ) -> Option<(Vec<NodeId>, CountedReports<'a>)> {
     let voters = state.voters().len();
     let mut half = counted.clone();
@@ -240,7 +248,7 @@ fn without_the_others<'a>(
     if next.len() < voters && half.len() >= majority(next.len()) {
         return Some((next.to_vec(), half));
     }
-    (all_in && counted.len() < majority(voters)).then(|| (half.keys().copied().collect(), half))
+    (is_final && counted.len() < majority(voters)).then(|| (half.keys().copied().collect(), half))
 }
 
 fn may_lead(state: &State, id: NodeId, report: &VoterPositionReport) -> bool {
@@ -262,24 +270,19 @@ fn without_rot(
     counted: CountedReports<'_>,
     voters: usize,
 ) -> Option<(CountedReports<'_>, Option<NodeId>)> {
-    let sound: CountedReports<'_> = counted
-        .iter()
-        .filter(|(_, report)| is_sound(report, voters))
-        .map(|(id, report)| (*id, *report))
-        .collect();
+    let mut sound = counted.clone();
+    sound.retain(|_, report| is_sound(report, voters));
     if sound.len() >= majority(voters) {
         return Some((sound, None));
     }
     let greatest = counted.values().map(|report| report.position.tip).max_by_key(Tip::order);
-    let holds =
-        |(_, report): &(&NodeId, &&VoterPositionReport)| Some(report.position.tip) == greatest;
-    let holder = sound.iter().find(holds).map(|(id, _)| *id)?;
-    Some((counted, Some(holder)))
+    let (holder, _) = sound.iter().find(|(_, report)| Some(report.position.tip) == greatest)?;
+    Some((counted, Some(*holder)))
 }
 
 /// The key by which positions are compared. The reporter with the greatest key has every committed transaction.
 fn order(tip: &Tip) -> (Epoch, Seq) {
-    if mutant!(GreatestSeqOnly) { (Epoch(0), tip.seq) } else { tip.order() }
+    if !mutant!(GreatestSeqOnly) { tip.order() } else { (Epoch(0), tip.seq) }
 }
 
 fn candidate(state: &State, node: NodeId, report: &VoterPositionReport) -> CandidateRank {
@@ -296,18 +299,21 @@ fn candidate(state: &State, node: NodeId, report: &VoterPositionReport) -> Candi
 fn decide_first(
     state: &State,
     fence: &PendingElection,
-    counted: &BTreeMap<NodeId, &VoterPositionReport>,
+    counted: &CountedReports<'_>,
 ) -> ElectionOutcome {
     if counted.len() < state.voters().len() {
         return ElectionOutcome::Wait;
     }
-    let brought: Vec<_> = counted.iter().filter(|(_, report)| !report.blank).collect();
-    let different =
-        brought.windows(2).any(|pair| pair[0].1.position.base_hash != pair[1].1.position.base_hash);
-    if different {
-        let files: Vec<String> = brought
+    let with_data: Vec<_> = counted.iter().filter(|(_, report)| !report.blank).collect();
+    let bases_differ = with_data
+        .windows(2)
+        .any(|pair| pair[0].1.position.base_hash != pair[1].1.position.base_hash);
+    if bases_differ {
+        let files: Vec<String> = with_data
             .iter()
-            .map(|(id, report)| format!("{} has {}", name(state, **id), report.position.base_hash))
+            .map(|(id, report)| {
+                format!("{} has {}", state.name_of(**id), report.position.base_hash)
+            })
             .collect();
         return ElectionOutcome::Alarm(format!(
             "the nodes were started with different files ({}): keep one file, and empty the data directories of the \
@@ -315,7 +321,7 @@ fn decide_first(
             files.join(", ")
         ));
     }
-    let pool: Vec<_> = if brought.is_empty() { counted.iter().collect() } else { brought };
+    let pool: Vec<_> = if with_data.is_empty() { counted.iter().collect() } else { with_data };
     let best = pool
         .into_iter()
         .filter(|(id, report)| may_lead(state, **id, report))
@@ -327,7 +333,7 @@ fn decide_first(
     };
     let epoch = report.position.tip.epoch;
     if epoch >= fence.epoch && !mutant!(FirstEpochBelowFile) {
-        let name = name(state, *winner);
+        let name = state.name_of(*winner);
         if epoch.0 - state.epoch().0 > EPOCH_AHEAD_MAX {
             return ElectionOutcome::Alarm(format!(
                 "{name}'s file goes up to epoch {epoch}, far above this election's epoch {}: let every node import a \
@@ -343,16 +349,11 @@ fn decide_first(
         ..GenerationRecord::default()
     };
     let floor = report.position;
-    ElectionOutcome::Elect(elect(
-        state, fence, *winner, report, generation, *winner, &floor, counted,
-    ))
+    ElectionOutcome::Elect(elect(state, fence, *winner, generation, *winner, &floor, counted))
 }
 
 /// Describes two reporters that have equal positions in one generation but different chains, which must not happen.
-fn two_histories(
-    state: &State,
-    counted: &BTreeMap<NodeId, &VoterPositionReport>,
-) -> Option<String> {
+fn two_histories(state: &State, counted: &CountedReports<'_>) -> Option<String> {
     let all: Vec<_> = counted.iter().collect();
     for (i, (a, left)) in all.iter().enumerate() {
         for (b, right) in &all[i + 1..] {
@@ -361,8 +362,8 @@ fn two_histories(
             if left.order() == right.order() && left.chain != right.chain {
                 return Some(format!(
                     "{} and {} have different histories at the same position: {left} and {right}",
-                    name(state, **a),
-                    name(state, **b),
+                    state.name_of(**a),
+                    state.name_of(**b),
                 ));
             }
         }
@@ -374,12 +375,12 @@ fn two_histories(
 fn agreed_switch(
     state: &State,
     fence: &PendingElection,
-    counted: &BTreeMap<NodeId, &VoterPositionReport>,
+    counted: &CountedReports<'_>,
     voters: usize,
 ) -> Option<GenerationRecord> {
-    let pack = state.pack().filter(|_| fence.reason == Reason::GenerationSwitch)?;
-    // The pack that the fence was for is gone, and this one is not ready.
-    if pack.id != fence.pack {
+    let pack = state.pack()?;
+    // If the pack that the fence was for is gone, the present one is not ready.
+    if fence.reason != Reason::GenerationSwitch || pack.id != fence.pack {
         return None;
     }
     let seal = pack.seal.as_ref()?;
@@ -422,40 +423,34 @@ fn has_next(
     })
 }
 
-#[expect(clippy::too_many_arguments, reason = "the fields of one command, named")]
 fn elect(
     state: &State,
     fence: &PendingElection,
     winner: NodeId,
-    report: &VoterPositionReport,
     generation: GenerationRecord,
     holder: NodeId,
     floor: &Position,
-    counted: &BTreeMap<NodeId, &VoterPositionReport>,
+    counted: &CountedReports<'_>,
 ) -> Elect {
     let compared: Vec<String> = counted
         .iter()
         .map(|(id, report)| {
             let tip = &report.position.tip;
-            format!("{} has seq {} of epoch {}", name(state, *id), tip.seq, tip.epoch)
+            format!("{} has seq {} of epoch {}", state.name_of(*id), tip.seq, tip.epoch)
         })
         .collect();
     Elect {
         epoch: fence.epoch.0,
         master: winner.0,
-        boot: report.boot.0,
+        boot: counted[&winner].boot.0,
         voters: state.voters().iter().map(|id| id.0).collect(),
         generation: Some(generation),
         floor: Some(put_position(floor)),
         floor_holder: holder.0,
-        why: format!("{} is chosen; {}", name(state, winner), compared.join(", ")),
+        why: format!("{} is chosen; {}", state.name_of(winner), compared.join(", ")),
         reported: counted.keys().map(|id| id.0).collect(),
         lives: 0,
     }
-}
-
-fn name(state: &State, id: NodeId) -> String {
-    state.member(id).map_or_else(|| format!("node {id}"), |member| member.name.clone())
 }
 
 #[cfg(test)]

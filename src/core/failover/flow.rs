@@ -68,7 +68,6 @@ struct LinkStallState {
     boot: u64,
     /// Time since anything arrived on the lanes `Control`, `Live` and `Requests`.
     quiet_ms: [u64; 3],
-    /// For how long a probe has been awaited.
     probe_ms: Option<u64>,
     probe_arrived: RetryTimer,
     /// If the peer is the master and this node is behind it: this node's position, and for how many milliseconds that
@@ -101,9 +100,9 @@ pub struct LinkCheckInput {
 
 impl LinkStallState {
     fn blocked_ms(&self) -> u64 {
-        let quiet_ms = self.quiet_ms.into_iter().filter(|_| !mutant!(QuietLaneIgnored));
+        let quiet_ms = if !mutant!(QuietLaneIgnored) { self.quiet_ms } else { [0; 3] };
         let others = [self.probe_ms.unwrap_or(0), self.behind.map_or(0, |(_, ms)| ms)];
-        quiet_ms.chain(others).max().unwrap_or(0)
+        quiet_ms.into_iter().chain(others).max().unwrap_or(0)
     }
 
     fn on_arrived(&mut self, lane: Lane) {
@@ -154,10 +153,10 @@ impl StallDetector {
             *link = LinkStallState { boot: observed.boot, ..LinkStallState::default() };
         }
         link.quiet_ms = link.quiet_ms.map(|ms| ms + elapsed_ms);
-        let asks = observed.is_in_doubt
+        let wants_probe = observed.is_in_doubt
             && link.probe_arrived.is_due(PROBE_VALID_MS, now)
             && !mutant!(LinksNotProbed);
-        link.probe_ms = link.probe_ms.map(|ms| ms + elapsed_ms).or(asks.then_some(0));
+        link.probe_ms = link.probe_ms.map(|ms| ms + elapsed_ms).or(wants_probe.then_some(0));
         link.behind = match (observed.need, link.behind) {
             (DataExpectedFromMaster::Nothing, _) => None,
             (DataExpectedFromMaster::AsBefore, behind) => behind,
@@ -170,7 +169,6 @@ impl StallDetector {
             >= if link.is_stalled { limits.suspected_ms } else { limits.stalled_ms };
     }
 
-    /// Forgets the links from all peers for which `keep` is false.
     pub fn retain(&mut self, keep: impl Fn(NodeId) -> bool) {
         self.links.retain(|peer, _| keep(*peer));
     }
@@ -187,7 +185,6 @@ impl StallDetector {
         self.waiting = Some((self.waiting_since(now).unwrap_or(now), now));
     }
 
-    /// Records that the master has answered a request.
     pub fn on_answer(&mut self) {
         self.waiting = None;
     }

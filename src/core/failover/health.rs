@@ -83,7 +83,6 @@ impl PeerHealthTable {
         }
     }
 
-    /// Updates the list of peers after the members have changed.
     pub fn set_peers(&mut self, peers: impl IntoIterator<Item = NodeId>, now: Now) {
         let mut known = std::mem::take(&mut self.peers);
         let fresh = || PeerHealthRecord { heard: now, ..PeerHealthRecord::default() };
@@ -122,8 +121,9 @@ impl PeerHealthTable {
     pub fn on_pulse(&mut self, id: NodeId, pulse: Pulse, now: Now) {
         let Some(peer) = self.peers.get_mut(&id) else { return };
         if pulse.asks || pulse.answers {
-            let took_ms = pulse.answers.then(|| self.watch.on_answer(id, now)).flatten();
-            if let Some(took_ms) = took_ms {
+            if pulse.answers
+                && let Some(took_ms) = self.watch.on_answer(id, now)
+            {
                 peer.pulses.iter_mut().for_each(|pulses| pulses.on_answer(took_ms, now));
                 self.round_trip.note(took_ms, now);
             }
@@ -141,7 +141,6 @@ impl PeerHealthTable {
         self.round_trip.ms(now)
     }
 
-    /// Records that the peer has sent something for clients.
     pub fn on_busy(&mut self, id: NodeId) {
         self.watch.on_busy(id);
     }
@@ -157,11 +156,8 @@ impl PeerHealthTable {
     ) -> Option<WatchAction> {
         self.watch.set_master(master, now);
         let peer = self.peers.get_mut(&master?).filter(|peer| is_cheap && !peer.overdue)?;
-        let finding = self.watch.look(
-            peer.pulses.as_ref()?.for_watch(peer.heard, timing)?,
-            timing.silence_ms,
-            now,
-        )?;
+        let activity = peer.pulses.as_ref()?.for_watch(peer.heard, timing)?;
+        let finding = self.watch.look(activity, timing.silence_ms, now)?;
         peer.overdue = finding != WatchAction::Ask;
         Some(finding)
     }
@@ -175,17 +171,17 @@ impl PeerHealthTable {
     /// its limit in milliseconds.
     pub fn on_tick(&mut self, late_ms: u64, timing: &Timing, now: Now) -> Vec<(NodeId, u64)> {
         self.own_delays.note(late_ms, now);
-        let mut news = Vec::new();
+        let mut newly_overdue = Vec::new();
         for (id, peer) in self.peers.iter_mut().filter(|(_, peer)| !peer.overdue) {
             let exceeded = |pulses: &KeepaliveTiming| {
                 pulses.exceeded_ms(peer.heard, &self.own_delays, timing, now)
             };
             if let Some(limit_ms) = peer.pulses.as_ref().and_then(exceeded) {
                 peer.overdue = true;
-                news.push((*id, limit_ms));
+                newly_overdue.push((*id, limit_ms));
             }
         }
-        news
+        newly_overdue
     }
 
     /// Whether the peer has been silent for longer than its pulses allow. It may still count as alive.
@@ -249,7 +245,6 @@ impl PeerHealthTable {
         }
     }
 
-    /// Records that a connection to the peer is open.
     pub fn on_up(&mut self, id: NodeId) {
         if let Some(peer) = self.peers.get_mut(&id) {
             peer.forget_ended_process();
@@ -262,31 +257,26 @@ impl PeerHealthTable {
     /// Records that the connection to the peer is down or was refused. Returns true if the peer was connected, or if
     /// `refused` differs from the last attempt.
     pub fn on_down(&mut self, id: NodeId, refused: bool, now: Now) -> bool {
-        match self.peers.get_mut(&id) {
-            Some(peer) => {
-                let news = peer.connected || peer.refused.is_some() != refused;
-                peer.connected = false;
-                peer.unreachable = true;
-                peer.pulses = None;
-                peer.refused = refused.then_some(now);
-                news
-            }
-            None => false,
-        }
+        let Some(peer) = self.peers.get_mut(&id) else { return false };
+        let has_changed = peer.connected || peer.refused.is_some() != refused;
+        peer.connected = false;
+        peer.unreachable = true;
+        peer.pulses = None;
+        peer.refused = refused.then_some(now);
+        has_changed
     }
 
     /// Records that the peer's port has accepted an unusable connection. Returns true if the peer was connected, or
     /// counted as refusing connections.
     pub fn on_unusable(&mut self, id: NodeId, now: Now) -> bool {
         self.peers.get_mut(&id).into_iter().for_each(PeerHealthRecord::forget_ended_process);
-        let news = self.on_down(id, false, now);
+        let has_changed = self.on_down(id, false, now);
         if let Some(peer) = self.peers.get_mut(&id) {
             peer.unreachable = false;
         }
-        news
+        has_changed
     }
 
-    /// How the peer looks to this node.
     pub fn peer_status(&self, id: NodeId, silence_ms: u64, now: Now) -> PeerLiveness {
         match self.peers.get(&id) {
             Some(peer) if peer.refused.is_some() => PeerLiveness::Refused,
@@ -315,8 +305,8 @@ impl PeerHealthTable {
     /// What the last heartbeat of `observer` says about `whom`; `None` if it is too old.
     fn view_of(&self, observer: NodeId, whom: NodeId, now: Now) -> Option<&PeerView> {
         let (beat, at) = self.peers.get(&observer)?.beat.as_ref()?;
-        let view = beat.views.iter().find(|view| view.node == whom.0);
-        view.filter(|_| now.since_ms(*at) <= VIEW_VALID_MS)
+        let is_fresh = now.since_ms(*at) <= VIEW_VALID_MS;
+        if is_fresh { beat.views.iter().find(|view| view.node == whom.0) } else { None }
     }
 
     /// How `whom` looks to `observer`, by the observer's last heartbeat; `None` if that is too old.
@@ -328,15 +318,13 @@ impl PeerHealthTable {
         now: Now,
     ) -> Option<PeerLiveness> {
         let view = self.view_of(observer, whom, now)?;
-        let silent_ms = view.silent_ms;
-        Some(match view.refused {
-            true => PeerLiveness::Refused,
-            false if silent_ms >= silence_ms => PeerLiveness::Silent { ms: silent_ms },
-            false => PeerLiveness::Alive,
+        Some(match view {
+            PeerView { refused: true, .. } => PeerLiveness::Refused,
+            _ if view.silent_ms >= silence_ms => PeerLiveness::Silent { ms: view.silent_ms },
+            _ => PeerLiveness::Alive,
         })
     }
 
-    /// Whether this node, `me`, and the peer hear each other.
     pub fn is_mutual(&self, me: NodeId, peer: NodeId, silence_ms: u64, now: Now) -> bool {
         let deaf = self.count(me, me, &[peer], silence_ms, now).silent > 0;
         self.peer_status(peer, silence_ms, now) == PeerLiveness::Alive && !deaf
@@ -372,30 +360,30 @@ impl PeerHealthTable {
         silence_ms: u64,
         now: Now,
     ) -> FailureVotes {
-        let mut opinions = FailureVotes::default();
+        let mut votes = FailureVotes::default();
         for &voter in voters.iter().filter(|voter| **voter != whom) {
-            let look = if voter == me {
+            let liveness = if voter == me {
                 Some(self.peer_status(whom, silence_ms, now))
             } else {
                 self.status_of(voter, whom, silence_ms, now)
             };
-            match look {
-                Some(PeerLiveness::Refused) => opinions.refused += 1,
+            match liveness {
+                Some(PeerLiveness::Refused) => votes.refused += 1,
                 Some(PeerLiveness::Silent { ms }) => {
-                    opinions.silent += 1;
-                    opinions.silent_ms = opinions.silent_ms.max(ms);
+                    votes.silent += 1;
+                    votes.silent_ms = votes.silent_ms.max(ms);
                 }
                 Some(PeerLiveness::Alive) if voter == me => {
-                    opinions.overdue += usize::from(self.is_overdue(whom));
+                    votes.overdue += usize::from(self.is_overdue(whom));
                 }
                 Some(PeerLiveness::Alive) => {
                     let view = self.view_of(voter, whom, now);
-                    opinions.overdue += usize::from(view.is_some_and(|view| view.overdue));
+                    votes.overdue += usize::from(view.is_some_and(|view| view.overdue));
                 }
                 None => {}
             }
         }
-        opinions
+        votes
     }
 }
 
@@ -505,8 +493,8 @@ mod tests {
     fn silence_is_seen_and_any_word_ends_it() {
         let mut health = PeerHealthTable::new([NodeId(2), NodeId(3)], at(0));
         health.on_heartbeat(NodeId(2), beat_about(3, false, 700), at(690));
-        let opinions = health.count(NodeId(1), NodeId(3), &IDS, 500, at(700));
-        assert_eq!((opinions.silent, opinions.silent_ms), (2, 700));
+        let votes = health.count(NodeId(1), NodeId(3), &IDS, 500, at(700));
+        assert_eq!((votes.silent, votes.silent_ms), (2, 700));
         health.on_heard(NodeId(3), at(701));
         assert_eq!(health.peer_status(NodeId(3), 500, at(702)), PeerLiveness::Alive);
     }

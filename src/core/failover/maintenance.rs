@@ -96,11 +96,10 @@ impl MaintenanceTimers {
             "" => format!("{} was asked for", name(view, target)),
             reason => reason.to_owned(),
         };
-        let asked_by = format!("{} (scheduled)", promote.asked_by);
         Some(FenceCommand {
             target: target.0,
             scheduled: promote.id,
-            asked_by,
+            asked_by: format!("{} (scheduled)", promote.asked_by),
             why,
             ..FenceCommand::default()
         })

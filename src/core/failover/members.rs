@@ -29,9 +29,11 @@ impl Controller {
         out: &mut Vec<ControllerAction>,
     ) -> bool {
         let state = view.state;
-        let Some(elected) = state.mastership().filter(|_| state.may_shrink()) else { return false };
-        let beat = view.beat(master).filter(|beat| beat.promised == elected.epoch.0);
-        let Some(beat) = beat.filter(|_| view.is_alive(master)) else { return false };
+        let Some(elected) = state.mastership() else { return false };
+        let Some(beat) = view.live_heartbeat(master) else { return false };
+        if !state.may_shrink() || beat.promised != elected.epoch.0 {
+            return false;
+        }
         let (absent, present): (Vec<NodeId>, Vec<NodeId>) =
             elected.voters.iter().partition(|id| beat.absent.contains(&id.0));
         let all = elected.voters.len();
@@ -41,12 +43,8 @@ impl Controller {
         if absent.iter().any(|slave| stalls::is_fault_unclear(view, master, *slave)) {
             return false;
         }
-        let absent: Vec<String> = absent.into_iter().map(|id| name(view, id)).collect();
-        let why = format!(
-            "{} gets no acknowledgements from {}",
-            name(view, master),
-            absent.join(" and ")
-        );
+        let absent = Vec::from_iter(absent.into_iter().map(|id| name(view, id))).join(" and ");
+        let why = format!("{} gets no acknowledgements from {absent}", name(view, master));
         self.change_voters(view, present, master, why, out);
         true
     }
@@ -85,14 +83,14 @@ impl Controller {
     ) {
         let state = view.state;
         let id = member.id;
-        let counts = state.voters().contains(&id);
-        let votes = state.raft_voters().contains(&id);
+        let is_data_voter = state.voters().contains(&id);
+        let is_raft_voter = state.raft_voters().contains(&id);
         let is_witness = member.role == Role::Witness;
-        if votes && (counts || is_witness) {
+        if is_raft_voter && (is_data_voter || is_witness) {
             return;
         }
         // A member that has not caught up would delay decisions and commits.
-        let Some(beat) = view.beat(id).filter(|_| view.is_alive(id)) else { return };
+        let Some(beat) = view.live_heartbeat(id) else { return };
         let is_absent = view.beat(master).is_some_and(|beat| beat.absent.contains(&id.0));
         let has_data = beat.in_step && !is_absent && lacks_little(view, id, master);
         let has_data = has_data && !is_before_damage(view, id, master);
@@ -100,7 +98,7 @@ impl Controller {
         if !has_log || !(has_data || is_witness) {
             return;
         }
-        if !votes {
+        if !is_raft_voter {
             return self.step(view, id, MemberRole::RaftVoter, out);
         }
         if state.may_shrink() && !self.admitted.take(id, beat.boot, VOTER_AGAIN_MS, view) {
@@ -131,27 +129,18 @@ impl Controller {
                 format!("{} becomes a learner", name(view, id))
             };
             self.change_voters(view, voters, transfer_target, why, out);
-        } else if state.raft_voters().contains(&id) {
-            let others = state.raft_voters().into_iter().filter(|other| *other != id);
-            if id == view.me {
-                out.extend(
-                    others.filter(|id| view.is_alive(*id)).map(ControllerAction::LeadRaft).next(),
-                )
-            } else {
-                self.step(view, id, MemberRole::RaftLearner, out)
-            }
         } else if id == view.me {
-            // This node was elected Raft leader once more before it learned that it no longer counts.
-            let voters = state.raft_voters().into_iter();
-            out.extend(
-                voters.filter(|id| view.is_alive(*id)).map(ControllerAction::LeadRaft).next(),
-            );
+            // This node may have been elected Raft leader once more after it ceased to be a Raft voter.
+            let successor =
+                state.raft_voters().into_iter().find(|other| *other != id && view.is_alive(*other));
+            out.extend(successor.map(ControllerAction::LeadRaft));
+        } else if state.raft_voters().contains(&id) {
+            self.step(view, id, MemberRole::RaftLearner, out);
         } else if state.is_leaving(id) {
             // The node exits once it has learned that it is removed, and that the voters have stored this.
             let knows =
                 view.beat(id).is_none_or(|beat| beat.raft_applied >= state.members_changed());
-            let alive = state.raft_voters().into_iter().filter(|voter| view.is_alive(*voter));
-            let beats = alive.filter_map(|voter| view.beat(voter));
+            let beats = state.raft_voters().into_iter().filter_map(|id| view.live_heartbeat(id));
             if knows && have_stored(beats, state.members_changed()) || !view.is_alive(id) {
                 self.step(view, id, MemberRole::NoMember, out);
             }

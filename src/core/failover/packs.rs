@@ -14,17 +14,16 @@ mod low_space;
 use std::collections::BTreeMap;
 
 use packmaster_proto::control::command::Kind;
-use packmaster_proto::control::{Beat, DamageContent, PackCancel, PackProgress, PackStart, Reason};
+use packmaster_proto::control::{DamageContent, PackCancel, PackProgress, PackStart, Reason};
 use serde::{Deserialize, Serialize};
 
 use super::controller::{Controller, ControllerAction, ControllerView, name};
-use crate::control::{AUTOMATIC, PackObstacle, is_automatic};
 use crate::control::{
-    ElectionPhase, LastPackEnd, Member, NO_MASTER, Pack, Refusal, Role, Settings, TOO_FEW_IN_SYNC,
+    AUTOMATIC, ElectionPhase, LastPackEnd, Member, NO_MASTER, Pack, PackObstacle, Refusal, Role,
+    Settings, TOO_FEW_IN_SYNC, is_automatic,
 };
 use crate::delays::{BUILDER_PATIENCE_MS, PACK_TURN_AGAIN_MS, RetryTimer};
-use crate::policy::commit_space;
-use crate::policy::{disk_space, eligible};
+use crate::policy::{commit_space, disk_space, eligible};
 use crate::replication::quorum::majority;
 use crate::types::{NodeId, Now, PackId};
 
@@ -34,7 +33,6 @@ pub(super) struct PackScheduler {
     running: ActivePackSchedule,
     /// The end of the last pack, and when this leader first saw it.
     rested: Option<(LastPackEnd, Now)>,
-    /// The last reported reason why a pack that is due does not begin.
     waits: String,
     /// Since when there has been damage that a pack would remove.
     damaged: Option<Now>,
@@ -43,7 +41,6 @@ pub(super) struct PackScheduler {
 /// What the leader remembers about the pack in progress.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct ActivePackSchedule {
-    /// The pack; None if there is none.
     of: Option<PackId>,
     turns: BTreeMap<NodeId, NodeBuildProgress>,
     majority_ready: Option<Now>,
@@ -79,7 +76,6 @@ impl ActivePackSchedule {
         view.best_in_step(master, |id| pack.ready.contains(&id) && view.is_in_service(id) && !stays)
     }
 
-    /// Notes the progress of the nodes that are building.
     fn note_progress(&mut self, view: &ControllerView<'_>, pack: &Pack) {
         for (node, turn) in &mut self.turns {
             let at = progress(view, pack, *node);
@@ -92,9 +88,7 @@ impl ActivePackSchedule {
 
     /// Whether the node has made progress within `straggler_ms`. Also true if it has not had its turn yet.
     fn makes_progress(&self, view: &ControllerView<'_>, node: NodeId) -> bool {
-        let stands =
-            |turn: &NodeBuildProgress| view.now.since_ms(turn.since) >= view.straggler_ms();
-        !self.turns.get(&node).is_some_and(stands)
+        self.turns.get(&node).is_none_or(|turn| view.now.since_ms(turn.since) < view.straggler_ms())
     }
 }
 
@@ -144,8 +138,8 @@ impl Controller {
             .or_else(|| self.no_transfer_target(view, pack))
             .or_else(|| self.nobody_left(view, pack));
         let Some(why) = why else { return false };
-        let (pack, generation) = (pack.id.0, pack.generation.0);
-        let cancel = PackCancel { pack, generation, why, asked_by: AUTOMATIC.into() };
+        let generation = pack.generation.0;
+        let cancel = PackCancel { pack: pack.id.0, generation, why, asked_by: AUTOMATIC.into() };
         self.propose(view, Kind::PackCancel(cancel), out);
         true
     }
@@ -157,10 +151,10 @@ impl Controller {
         let voters = view.state.voters();
         let (ready, others): (Vec<NodeId>, Vec<NodeId>) =
             voters.iter().partition(|id| pack.ready.contains(id));
-        let stands_aside =
+        let is_quarantined =
             |id: NodeId| view.beat(id).is_some_and(|beat| beat.quarantined.is_some());
-        let could = |id: &NodeId| waits(view, pack, *id) && !stands_aside(*id);
-        if ready.len() >= majority(voters.len()) || others.iter().any(could) {
+        let can_build = |id: &NodeId| waits(view, pack, *id) && !is_quarantined(*id);
+        if ready.len() >= majority(voters.len()) || others.iter().any(can_build) {
             self.packs.running.nobody_left = None;
             return None;
         }
@@ -169,7 +163,7 @@ impl Controller {
             return None;
         }
         let causes = others.iter().map(|&id| match failure(view, pack, id) {
-            Some(said) => format!("{}: {said}", name(view, id)),
+            Some(why) => format!("{}: {why}", name(view, id)),
             None if pack.is_held_back(id) => format!("{} built another base", name(view, id)),
             None => format!("{} does not take part", name(view, id)),
         });
@@ -186,8 +180,7 @@ impl Controller {
     fn no_transfer_target(&mut self, view: &ControllerView<'_>, pack: &Pack) -> Option<String> {
         let (master, _) = view.state.master()?;
         let running = &mut self.packs.running;
-        let waits = pack.is_outvoted(master) && running.transfer_target(view, pack).is_none();
-        if !waits {
+        if !pack.is_outvoted(master) || running.transfer_target(view, pack).is_some() {
             running.no_transfer_target = None;
             return None;
         }
@@ -218,20 +211,21 @@ impl Controller {
         }
         let since = *self.packs.running.majority_ready.get_or_insert(view.now);
         let waited_ms = view.now.since_ms(since);
+        let running = &mut self.packs.running;
         let transfer_target =
-            self.packs.running.transfer_target(view, pack).filter(|_| !is_ready(&master));
+            if is_ready(&master) { None } else { running.transfer_target(view, pack) };
         if transfer_target.is_none() && !is_ready(&master) {
             return false;
         }
-        let done = |id: &NodeId| {
+        let is_done = |id: &NodeId| {
             is_ready(id)
                 || pack.is_outvoted(*id)
                 || failure(view, pack, *id).is_some()
                 || !view.is_alive(*id)
                 || (transfer_target.is_some() && *id == master)
         };
-        let late: Vec<NodeId> = voters.iter().copied().filter(|id| !done(id)).collect();
-        let makes_progress = late.iter().any(|id| self.packs.running.makes_progress(view, *id));
+        let late: Vec<NodeId> = voters.iter().copied().filter(|id| !is_done(id)).collect();
+        let makes_progress = late.iter().any(|id| running.makes_progress(view, *id));
         let patience_ms = if makes_progress { BUILDER_PATIENCE_MS } else { view.straggler_ms() };
         if !late.is_empty() && waited_ms < patience_ms {
             return false;
@@ -239,36 +233,21 @@ impl Controller {
         if view.state.paused() {
             return true;
         }
-        let drained = |transfer_target: NodeId| {
-            let of_this = |beat: &&Beat| {
-                beat.pack.as_ref().is_some_and(|progress| progress.pack == pack.id.0)
-            };
-            let said = view.beat(master).filter(of_this);
-            said.is_some_and(|beat| beat.drained_for == transfer_target.0)
-        };
-        if let Some(transfer_target) =
-            transfer_target.filter(|transfer_target| !drained(*transfer_target))
-        {
-            let running = &mut self.packs.running;
-            running.hands_over.get_or_insert(view.now);
-            if running.hold_told.take(PACK_TURN_AGAIN_MS, view.now) {
-                out.push(ControllerAction::PackTurn {
-                    node: master,
-                    pack: pack.id,
-                    generation: pack.generation,
-                    transfer_target: Some(transfer_target),
-                });
+        if let Some(target) = transfer_target {
+            let is_drained = reported_progress(view, pack, master).is_some()
+                && view.beat(master).is_some_and(|beat| beat.drained_for == target.0);
+            if !is_drained {
+                running.hands_over.get_or_insert(view.now);
+                if running.hold_told.take(PACK_TURN_AGAIN_MS, view.now) {
+                    out.push(pack_turn(pack, master, Some(target)));
+                }
+                return true;
             }
-            return true;
         }
         let generation = pack.generation;
         let mut why = format!("{ready} of {} nodes have generation {generation}", voters.len());
-        if let Some(transfer_target) = transfer_target {
-            why.push_str(&format!(
-                "; {} hands over to {}",
-                name(view, master),
-                name(view, transfer_target)
-            ));
+        if let Some(target) = transfer_target {
+            why += &format!("; {} hands over to {}", name(view, master), name(view, target));
         }
         let target = transfer_target.unwrap_or(master);
         self.fence_now(view, Reason::GenerationSwitch, Some(target), AUTOMATIC, &why, out);
@@ -319,15 +298,13 @@ impl Controller {
         node: NodeId,
         out: &mut Vec<ControllerAction>,
     ) -> bool {
-        let now = view.now;
         let turn = self.packs.running.turns.entry(node).or_insert_with(|| NodeBuildProgress {
             told: RetryTimer::default(),
             at: progress(view, pack, node),
-            since: now,
+            since: view.now,
         });
-        if turn.told.take(PACK_TURN_AGAIN_MS, now) {
-            let (pack, generation) = (pack.id, pack.generation);
-            out.push(ControllerAction::PackTurn { node, pack, generation, transfer_target: None });
+        if turn.told.take(PACK_TURN_AGAIN_MS, view.now) {
+            out.push(pack_turn(pack, node, None));
         }
         self.packs.running.makes_progress(view, node)
     }
@@ -429,6 +406,10 @@ impl Controller {
     }
 }
 
+fn pack_turn(pack: &Pack, node: NodeId, transfer_target: Option<NodeId>) -> ControllerAction {
+    ControllerAction::PackTurn { node, pack: pack.id, generation: pack.generation, transfer_target }
+}
+
 /// What the damaged blocks of the node's current file hold. None if it reports none.
 fn damage_of(view: &ControllerView<'_>, id: NodeId) -> Option<DamageContent> {
     view.beat(id).and_then(eligible::damage).map(|bad| bad.content())
@@ -477,7 +458,7 @@ fn too_many_failed(view: &ControllerView<'_>, pack: &Pack) -> Option<String> {
         voters.iter().filter_map(|id| Some((*id, failure(view, pack, *id)?))).collect();
     // A master whose base was outvoted hands over to a node with the right base.
     let by_master = failed.iter().any(|(id, _)| *id == master) && !pack.is_outvoted(master);
-    let causes = failed.iter().map(|(id, said)| format!("{}: {said}", name(view, *id)));
+    let causes = failed.iter().map(|(id, why)| format!("{}: {why}", name(view, *id)));
     (by_master || failed.len() >= majority(voters.len())).then(|| {
         format!(
             "{} of {} nodes could not build the new generation ({})",
@@ -496,11 +477,11 @@ fn all_differ(view: &ControllerView<'_>, pack: &Pack) -> Option<String> {
     if built.len() < voters.len() || built.len() < 2 || !none_twice {
         return None;
     }
-    let told = built.iter().map(|(id, base)| format!("{}: {}", name(view, *id), base.base_hash));
+    let bases = built.iter().map(|(id, base)| format!("{}: {}", name(view, *id), base.base_hash));
     Some(format!(
         "every node built a different base ({}): disks or memory return wrong bytes, or the nodes run different \
          versions",
-        told.collect::<Vec<_>>().join("; ")
+        bases.collect::<Vec<_>>().join("; ")
     ))
 }
 
@@ -517,16 +498,14 @@ fn why_restore_is_impossible(view: &ControllerView<'_>, pack: &Pack) -> Option<S
         .then(|| format!("no node can read that state ({})", causes.join("; ")))
 }
 
-/// What the node reported about this pack.
 fn reported_progress<'a>(
     view: &'a ControllerView<'_>,
     pack: &Pack,
     id: NodeId,
 ) -> Option<&'a PackProgress> {
-    view.beat(id)?.pack.as_ref().filter(|said| said.pack == pack.id.0)
+    view.beat(id)?.pack.as_ref().filter(|report| report.pack == pack.id.0)
 }
 
-/// The failure that the node reported for this pack.
 fn failure<'a>(view: &'a ControllerView<'_>, pack: &Pack, id: NodeId) -> Option<&'a str> {
     match PackObstacle::in_phase(&reported_progress(view, pack, id)?.phase)? {
         PackObstacle::Failed(why) => Some(why),
@@ -534,27 +513,24 @@ fn failure<'a>(view: &'a ControllerView<'_>, pack: &Pack, id: NodeId) -> Option<
     }
 }
 
-/// The phase that the node has reached, and how many bytes of it are done.
 fn progress(view: &ControllerView<'_>, pack: &Pack, id: NodeId) -> (String, u64) {
     reported_progress(view, pack, id)
-        .map_or(Default::default(), |said| (said.phase.clone(), said.done_bytes))
+        .map_or(Default::default(), |report| (report.phase.clone(), report.done_bytes))
 }
 
 /// Whether the node can be reached and still has to build. A node that has built another base than the agreed one waits
 /// for others.
 fn waits(view: &ControllerView<'_>, pack: &Pack, id: NodeId) -> bool {
-    let differs = pack.is_held_back(id) || pack.is_outvoted(id);
-    let may = !pack.ready.contains(&id) && !differs;
-    may && failure(view, pack, id).is_none() && view.is_alive(id)
+    let has_built = pack.ready.contains(&id) || pack.is_held_back(id) || pack.is_outvoted(id);
+    !has_built && failure(view, pack, id).is_none() && view.is_alive(id)
 }
 
-/// Checks whether a pack can begin now.
 pub fn preflight(view: &ControllerView<'_>) -> Result<(), Refusal> {
     check_cluster(view)?;
     check_second_copy(view)?;
     check_in_sync(view)?;
-    for id in view.state.voters().into_iter().filter(|id| view.is_alive(*id)) {
-        let beat = view.beat(id).expect("alive nodes have said something");
+    for id in view.state.voters() {
+        let Some(beat) = view.live_heartbeat(id) else { continue };
         // A voter that a full disk has left behind counts as away, so that the others can still make space.
         if commit_space::is_full(beat) && !beat.in_step {
             continue;
@@ -599,8 +575,9 @@ fn check_second_copy(view: &ControllerView<'_>) -> Result<(), Refusal> {
     };
     // If the master's file is damaged, there may be no second copy without a pack.
     let is_sound = matches!(damage_of_master(view), None | Some(DamageContent::NotExamined));
-    if let Some(Member { name, .. }) =
-        state.members().find(is_awaited).filter(|_| voters.len() == 1 && is_sound)
+    if voters.len() == 1
+        && is_sound
+        && let Some(Member { name, .. }) = state.members().find(is_awaited)
     {
         return Err(format!(
             "there is no second copy: wait until {name} counts as a voter, or remove it"

@@ -33,7 +33,8 @@ struct HeartbeatStreak {
 
 impl PeerRestartTracker {
     pub fn on_arrived(&mut self, boot: u64, now: Now) {
-        let first = self.newest.filter(|run| run.boot == boot).map_or(now, |run| run.first);
+        let first =
+            self.newest.filter(|streak| streak.boot == boot).map_or(now, |streak| streak.first);
         self.newest = Some(HeartbeatStreak { boot, first, last: now });
     }
 
@@ -50,8 +51,8 @@ impl PeerRestartTracker {
 
     /// Whether this process, and no other one, has been sending heartbeats for some time.
     pub fn keeps_sending(&self, boot: u64, timing: &Timing) -> bool {
-        self.newest.is_some_and(|run| {
-            run.boot == boot && run.last.since_ms(run.first) >= timing.silence_ms / 2
+        self.newest.is_some_and(|streak| {
+            streak.boot == boot && streak.last.since_ms(streak.first) >= timing.silence_ms / 2
         })
     }
 }

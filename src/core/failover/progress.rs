@@ -39,7 +39,6 @@ impl LastProgress {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct OpeningProgress {
     pub(super) epoch: Epoch,
-    /// When this leader first saw the election.
     since: Now,
     moved: LastProgress,
 }
@@ -55,9 +54,8 @@ impl OpeningProgress {
         let bytes_min = view.timing.opening_bytes_per_s_min * view.timing.open_timeout_ms / 1000;
         let beat = view.beat(master).filter(|beat| beat.promised == self.epoch.0);
         let bytes = beat.map_or(0, |beat| beat.opening_moved_bytes);
-        let by_clock = mutant!(OpenTimeoutByClock);
-        let bytes_seen = if by_clock { 0 } else { bytes };
-        if !self.moved.note_progress(bytes_seen, bytes_min, patience_ms, view.now) {
+        let bytes = if !mutant!(OpenTimeoutByClock) { bytes } else { 0 };
+        if !self.moved.note_progress(bytes, bytes_min, patience_ms, view.now) {
             return Some(format!(
                 "is not serving, and has transferred fewer than {bytes_min} bytes in {patience_ms} ms"
             ));
@@ -68,7 +66,7 @@ impl OpeningProgress {
         let other = self.has_floor_already(view, master)?;
         Some(format!(
             "is not serving after {patience_ms} ms, and {} already has the data that it is still fetching",
-            super::controller::name(view, other)
+            view.state.name_of(other)
         ))
     }
 
@@ -86,12 +84,12 @@ impl OpeningProgress {
         if view.beat(master).is_none_or(has_floor) {
             return None;
         }
-        let could = |id: &NodeId| {
-            let may = is_meant_to_lead(view.state, *id);
-            let fine = |beat: &Beat| is_ready(beat) && has_floor(beat);
-            *id != master && may && view.is_alive(*id) && view.beat(*id).is_some_and(fine)
+        let could_open = |id: &NodeId| {
+            let is_fit =
+                view.live_heartbeat(*id).is_some_and(|beat| is_ready(beat) && has_floor(beat));
+            *id != master && is_meant_to_lead(view.state, *id) && is_fit
         };
-        view.state.voters().into_iter().find(could)
+        view.state.voters().into_iter().find(could_open)
     }
 }
 
@@ -163,9 +161,8 @@ impl PendingPromotion {
         if self.called_off.is_some() {
             return PromoteStep::Over;
         }
-        let name = super::controller::name(view, self.asked.target);
-        let other = self.epoch != view.state.epoch();
-        if other && !mutant!(LatePromoteTaken) {
+        let name = view.state.name_of(self.asked.target);
+        if self.epoch != view.state.epoch() && !mutant!(LatePromoteTaken) {
             let why = format!("there was another election (epoch {})", view.state.epoch());
             return self.cancel(why);
         }

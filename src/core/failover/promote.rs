@@ -10,6 +10,7 @@ pub fn may_promote(view: &ControllerView<'_>, target: NodeId, force: bool) -> Re
     let Some(member) = view.state.member(target) else {
         return Err(format!("node {target} is not a member").into());
     };
+    let name = &member.name;
     match view.state.phase() {
         ElectionPhase::Fencing { .. } => {
             return Err("an election is in progress; try again in a second".into());
@@ -18,17 +19,14 @@ pub fn may_promote(view: &ControllerView<'_>, target: NodeId, force: bool) -> Re
         ElectionPhase::Elected { .. } => {}
     }
     if view.state.master().is_some_and(|(master, _)| master == target) && view.state.is_open() {
-        return Err(format!("{} is already the master", member.name).into());
+        return Err(format!("{name} is already the master").into());
     }
-    if !view.is_alive(target) {
-        let name = &member.name;
+    let Some(beat) = view.live_heartbeat(target) else {
         return Err(format!(
             "{name} cannot be reached. If it is starting, try again when the status shows it in sync"
-        )
-        .into());
-    }
+        ).into());
+    };
     if view.is_cut_off(target) {
-        let name = &member.name;
         return Err(format!(
             "data does not flow between {name} and a majority of the voters: see `packmaster ctl \
             status`"
@@ -42,17 +40,14 @@ pub fn may_promote(view: &ControllerView<'_>, target: NodeId, force: bool) -> Re
         )
         .into());
     }
-    let beat = view.beat(target).expect("alive nodes have said something");
     // No election would choose this node, so a forced election would only make clients wait.
     if force && member.role == Role::Voter && !member.may_be_master {
-        let name = &member.name;
         return Err(format!("{name} may not be master. To allow it: packmaster ctl member set {name} --may-be-master \
             yes").into());
     }
-    undrained(target, &member.name, view.state.maintenance())
-        .map_err(|why| format!("{}: {why}", member.name))?;
+    undrained(target, name, view.state.maintenance()).map_err(|why| format!("{name}: {why}"))?;
     match eligible(&EligibilityFacts::of(member, view.state), beat) {
-        Err(why) if !force => Err(format!("{}: {why}", member.name).into()),
+        Err(why) if !force => Err(format!("{name}: {why}").into()),
         _ => Ok(()),
     }
 }

@@ -24,8 +24,7 @@ impl Controller {
         let epoch = view.state.epoch().0;
         let mut due = None;
         for id in view.state.data_members().map(|member| member.id) {
-            if let Some(beat) = view.beat(id)
-                && view.is_alive(id)
+            if let Some(beat) = view.live_heartbeat(id)
                 && beat.awaits_epoch == epoch
                 && self.recovered.take(id, beat.boot, RECOVER_ELECTION_EVERY_MS, view)
             {

@@ -22,7 +22,6 @@ use super::watch::PeerActivity;
 use crate::delays::PULSE_EVERY_MS;
 use crate::types::Now;
 
-/// The narrowest limit.
 const LIMIT_MS_MIN: u64 = 4 * PULSE_EVERY_MS;
 /// A pulse may be this many times as late as the worst recent delay. Stalls have a long tail.
 const MARGIN: u64 = 8;
@@ -32,7 +31,6 @@ const MARGIN: u64 = 8;
 pub struct WorstDelay<const PERIOD_MS: u64 = 60_000> {
     /// In the present period, and in the one before it.
     worst_ms: [u64; 2],
-    /// The beginning of the present period.
     since: Now,
 }
 
@@ -46,7 +44,7 @@ impl<const PERIOD_MS: u64> WorstDelay<PERIOD_MS> {
     }
 
     pub fn worst_ms(&self) -> u64 {
-        if mutant!(SilenceNeverWidens) { 0 } else { self.worst_ms[0].max(self.worst_ms[1]) }
+        if !mutant!(SilenceNeverWidens) { self.worst_ms[0].max(self.worst_ms[1]) } else { 0 }
     }
 }
 
@@ -75,23 +73,22 @@ impl KeepaliveTiming {
     pub fn on_pulse(&mut self, after_ms: u64, now: Now) {
         self.delays.note(self.late_ms(now), now);
         if after_ms > 0 {
-            self.recent
-                .get_or_insert_default()
-                .note(now.since_ms(self.last).saturating_sub(after_ms), now);
+            let late_ms = now.since_ms(self.last).saturating_sub(after_ms);
+            self.recent.get_or_insert_default().note(late_ms, now);
         }
         self.last = now;
     }
 
-    /// Records how long the answer to a question has taken.
     pub fn on_answer(&mut self, took_ms: u64, now: Now) {
         self.recent.iter_mut().for_each(|recent| recent.note(took_ms, now));
     }
 
     /// The peer's activity for `watch`; None if `watch` does not apply. `heard`: when its last other message arrived.
     pub fn for_watch(&self, heard: Now, timing: &Timing) -> Option<PeerActivity> {
-        let recent = self.recent.as_ref().filter(|_| self.are_enough(timing))?;
+        let recent = self.recent.as_ref()?;
         let last = if heard.mono_us > self.last.mono_us { heard } else { self.last };
-        Some(PeerActivity { last, delay_ms: recent.worst_ms().max(self.late_ms(heard)) })
+        let delay_ms = recent.worst_ms().max(self.late_ms(heard));
+        self.are_enough(timing).then_some(PeerActivity { last, delay_ms })
     }
 
     fn are_enough(&self, timing: &Timing) -> bool {

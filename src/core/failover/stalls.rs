@@ -29,7 +29,6 @@ pub(super) struct StallFailoverState {
     /// Since when the master of this epoch has worked beyond doubt.
     works_since: Option<(Epoch, Now)>,
     cut_off_since: Option<Now>,
-    /// What the master has acknowledged, and since when.
     acknowledged: (u64, Now),
 }
 
@@ -37,7 +36,9 @@ impl StallFailoverState {
     fn note_master(&mut self, works: bool, epoch: Epoch, now: Now) {
         let since = self.works_since.filter(|(of, _)| *of == epoch).map_or(now, |(_, since)| since);
         self.works_since = works.then_some((epoch, since));
-        self.elections.take_if(|_| works && now.since_ms(since) >= HELPED_MS);
+        if works && now.since_ms(since) >= HELPED_MS {
+            self.elections = None;
+        }
     }
 
     /// Whether the leader may ask for an election now. Within one epoch it may ask again, since a proposal can be lost.
@@ -92,13 +93,13 @@ impl Controller {
         {
             return false;
         }
-        let apart =
+        let stalled_peers =
             view.state.raft_voters().into_iter().filter(|voter| links.is_stalled(master, *voter));
-        let apart = Vec::from_iter(apart.map(|voter| name(view, voter))).join(" or ");
-        let why = format!(
-            "{} sends heartbeats, but no data flows between it and {apart}",
-            name(view, master)
-        );
+        let stalled_peers =
+            Vec::from_iter(stalled_peers.map(|voter| name(view, voter))).join(" or ");
+        let who = name(view, master);
+        let why =
+            format!("{who} sends heartbeats, but no data flows between it and {stalled_peers}");
         self.outage =
             Some(Now { mono_us: since.mono_us.saturating_sub(limits.stalled_ms * 1000), ..since });
         self.fence_now(view, Reason::MasterSilent, None, AUTOMATIC, &why, out);

@@ -55,7 +55,9 @@ pub struct Timing {
 impl Timing {
     /// The limit for the master's silence during a pack that was interrupted before. None: the usual limits apply.
     pub(crate) fn patient_silence_ms(&self, state: &State) -> Option<u64> {
-        state.pack().and(self.stall_ms).filter(|_| !mutant!(PackWithoutPatience))?;
+        if state.pack().is_none() || self.stall_ms.is_none() || mutant!(PackWithoutPatience) {
+            return None;
+        }
         let interruptions = patience::interruptions(state.history().map(|entry| &*entry.what));
         Some(patience::patience_ms(interruptions)?.max(self.silence_ms))
     }

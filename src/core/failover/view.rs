@@ -40,28 +40,25 @@ impl ControllerView<'_> {
         self.peer_status(id) == PeerLiveness::Alive && self.beat(id).is_some()
     }
 
+    /// The newest heartbeat of a node that answers at present.
+    pub fn live_heartbeat(&self, id: NodeId) -> Option<&Beat> {
+        if self.is_alive(id) { self.beat(id) } else { None }
+    }
+
     /// A time limit for one phase of an election or a pack: `fixed_ms`, and the time of its syncs and round trips.
     pub(super) fn phase_limit_ms(&self, fixed_ms: u64) -> u64 {
         let own = (self.me, self.own_heartbeat.speed.unwrap_or_default());
-        let speed = ClusterSpeed::in_cluster(
-            own,
-            self.state,
-            self.health,
-            self.timing.silence_ms,
-            self.now,
-        );
+        let silence_ms = self.timing.silence_ms;
+        let speed = ClusterSpeed::in_cluster(own, self.state, self.health, silence_ms, self.now);
         fixed_ms + speed.ms_for(Steps::PHASE)
     }
 
-    /// How long a pack waits for a node that makes no progress.
     pub(super) fn straggler_ms(&self) -> u64 {
         self.phase_limit_ms(self.timing.straggler_ms)
     }
 
-    /// The number of voters that answer and are in sync.
     pub(crate) fn voters_in_sync(&self) -> usize {
-        let is_in_sync =
-            |id: &NodeId| self.is_alive(*id) && self.beat(*id).is_some_and(|beat| beat.in_step);
+        let is_in_sync = |id: &NodeId| self.live_heartbeat(*id).is_some_and(|beat| beat.in_step);
         self.state.voters().into_iter().filter(is_in_sync).count()
     }
 
@@ -114,12 +111,11 @@ impl ControllerView<'_> {
 
     fn best_follower(&self, master: NodeId, fit: impl Fn(NodeId, &Beat) -> bool) -> Option<NodeId> {
         let can_take_over = |id: &NodeId| {
-            let may = is_meant_to_lead(self.state, *id);
-            let fine = self.beat(*id).is_some_and(|beat| {
-                let sound = beat.rot.as_ref().is_none_or(|rot| rot.bad.is_empty());
-                beat.in_step && sound && fit(*id, beat)
+            let is_fit = self.live_heartbeat(*id).is_some_and(|beat| {
+                let is_undamaged = beat.rot.as_ref().is_none_or(|rot| rot.bad.is_empty());
+                beat.in_step && is_undamaged && fit(*id, beat)
             });
-            *id != master && may && fine && self.is_alive(*id) && !self.is_cut_off(*id)
+            *id != master && is_meant_to_lead(self.state, *id) && is_fit && !self.is_cut_off(*id)
         };
         // Positions do not count, since the node has everything before it takes over.
         let candidate = |node: NodeId| {

@@ -22,7 +22,6 @@ const QUESTIONS: u64 = 2;
 /// The timeout for each answer is at least this, and at least `MARGIN` times the worst recent delay.
 const ANSWER_MS_MIN: u64 = 20;
 const MARGIN: u64 = 2;
-/// The round trip is measured this often.
 const MEASURE_EVERY_MS: u64 = 1000;
 /// The first needless election adds this to the limit, about what it has cost. Each further one doubles the addition.
 const ELECTION_MS: u64 = 10;
@@ -61,7 +60,6 @@ struct WatchedMaster {
     is_busy: bool,
     /// Number of unanswered questions in the present silence, and when the last one was sent.
     suspicion: Option<(u64, Now)>,
-    /// The oldest question without an answer.
     asked: Option<Now>,
     has_answered: bool,
     measured: RetryTimer,
@@ -100,7 +98,6 @@ impl MasterSilenceWatch {
         self.master.as_mut().filter(|master| master.id == id)
     }
 
-    /// Records that anything at all has arrived from this peer.
     pub fn on_sign(&mut self, id: NodeId, now: Now) {
         self.master(id).into_iter().for_each(|master| master.suspicion = None);
         if let Some(verdict) = self.verdict.as_mut().filter(|verdict| verdict.id == id) {
@@ -115,30 +112,34 @@ impl MasterSilenceWatch {
     /// Records an answer of the master. Returns how many milliseconds it has taken.
     pub fn on_answer(&mut self, id: NodeId, now: Now) -> Option<u64> {
         let master = self.master(id)?;
-        let asked = master.asked.take()?;
+        let sent_at = master.asked.take()?;
         master.has_answered = true;
-        Some(now.since_ms(asked))
+        Some(now.since_ms(sent_at))
     }
 
     /// Decides whether to ask the master or to declare it overdue. To be called after `set_master`, unless the master
     /// is overdue already. Does not declare it overdue if the timeouts for its answers add up to `silence_ms` or more.
-    pub fn look(&mut self, signs: PeerActivity, silence_ms: u64, now: Now) -> Option<WatchAction> {
+    pub fn look(
+        &mut self,
+        activity: PeerActivity,
+        silence_ms: u64,
+        now: Now,
+    ) -> Option<WatchAction> {
         let added_ms = self.added_ms(now);
         let master = self.master.as_mut()?;
-        let answer_ms = ANSWER_MS_MIN.max(MARGIN * signs.delay_ms) + added_ms / QUESTIONS;
+        let answer_ms = ANSWER_MS_MIN.max(MARGIN * activity.delay_ms) + added_ms / QUESTIONS;
         let applies = master.has_answered && QUESTIONS * answer_ms < silence_ms;
         let due_us = match master.suspicion {
-            Some((_, asked)) => asked.mono_us + answer_ms * 1000,
-            None => {
-                signs.last.mono_us
-                    + 1000 * if master.is_busy { BUSY_SILENCE_MS } else { IDLE_SILENCE_MS }
-            }
+            Some((_, sent_at)) => sent_at.mono_us + answer_ms * 1000,
+            None if master.is_busy => activity.last.mono_us + 1000 * BUSY_SILENCE_MS,
+            None => activity.last.mono_us + 1000 * IDLE_SILENCE_MS,
         };
         if applies && now.mono_us >= due_us {
             let is_on_time = now.mono_us - due_us < answer_ms * 1000 / 2;
-            let in_vain = master.suspicion.map_or(0, |(before, _)| before + u64::from(is_on_time));
-            if in_vain == QUESTIONS {
-                let limit_ms = now.since_ms(signs.last);
+            let unanswered =
+                master.suspicion.map_or(0, |(before, _)| before + u64::from(is_on_time));
+            if unanswered == QUESTIONS {
+                let limit_ms = now.since_ms(activity.last);
                 self.verdict = Some(OverdueMaster {
                     id: master.id,
                     needless_before_us: now.mono_us + limit_ms * 1000,
@@ -146,7 +147,7 @@ impl MasterSilenceWatch {
                 });
                 return Some(WatchAction::Overdue { limit_ms });
             }
-            master.suspicion = Some((in_vain, now));
+            master.suspicion = Some((unanswered, now));
             master.is_busy = false;
             self.due_us = Some(now.mono_us + answer_ms * 1000);
         } else {
@@ -184,13 +185,13 @@ mod tests {
         delay_ms: u64,
         every_ms: usize,
     ) -> Option<u64> {
-        let signs = PeerActivity { last: at(from_ms), delay_ms };
-        watch.set_master(Some(MASTER), signs.last);
-        assert_eq!(watch.look(signs, 500, signs.last), Some(WatchAction::Ask));
-        watch.on_answer(MASTER, signs.last);
+        let activity = PeerActivity { last: at(from_ms), delay_ms };
+        watch.set_master(Some(MASTER), activity.last);
+        assert_eq!(watch.look(activity, 500, activity.last), Some(WatchAction::Ask));
+        watch.on_answer(MASTER, activity.last);
         watch.on_busy(MASTER);
         (0..1000).step_by(every_ms).find(|ms| {
-            matches!(watch.look(signs, 500, at(from_ms + ms)), Some(WatchAction::Overdue { .. }))
+            matches!(watch.look(activity, 500, at(from_ms + ms)), Some(WatchAction::Overdue { .. }))
         })
     }
 

@@ -67,7 +67,6 @@ pub fn is_only_nearly_full(beat: &Beat) -> bool {
         .is_some_and(|space| space.is_only_failure && !space.is_full && space.wanted_bytes == 0)
 }
 
-/// Whether the node works, apart from a disk that is full or nearly full.
 pub fn works_apart_from_space(beat: &Beat) -> bool {
     beat.failing.is_empty() || beat.space.is_some_and(|space| space.is_only_failure)
 }

@@ -69,10 +69,8 @@ pub type AgreedFile = Option<(Generation, Option<Chain>)>;
 #[derive(Clone, Copy)]
 pub struct EligibilityFacts {
     pub role: Role,
-    /// The member is among the settled voters.
     pub is_counted: bool,
     pub may_be_master: bool,
-    /// The cluster has no other member.
     pub is_alone: bool,
     pub file: AgreedFile,
 }
@@ -143,8 +141,8 @@ pub fn electable(member: &EligibilityFacts, beat: &Beat) -> Result<(), Ineligibl
             IneligibleReason::Quarantined(why)
         });
     }
-    if let Some(&BadBlocks { blocks, offset, .. }) =
-        harmful_damage(beat).filter(|_| !member.is_alone)
+    if !member.is_alone
+        && let Some(&BadBlocks { blocks, offset, .. }) = harmful_damage(beat)
     {
         return Err(IneligibleReason::Damaged { blocks, offset });
     }
@@ -210,7 +208,6 @@ pub struct CandidateRank {
     /// The fence names this node.
     pub requested: bool,
     pub priority: i64,
-    /// The node is the present master.
     pub master: bool,
 }
 
@@ -254,7 +251,6 @@ impl CandidateRank {
         CandidateRank { passed_over: stays_slave || maintenance.is_drained(self.node), ..self }
     }
 
-    /// Why `winner` is preferred to this node. `winner_name` is its name.
     pub fn loses_because(&self, winner: &CandidateRank, winner_name: &str) -> String {
         if self.passed_over && !winner.passed_over {
             "it is drained or paused, and elected only if no other node can be".to_owned()

@@ -52,7 +52,6 @@ pub struct RetentionInputs<'a> {
     /// From this node's configuration.
     pub keep_generations: u64,
     pub members: &'a [MemberGeneration],
-    /// When each generation became current.
     pub since_wall_us: &'a BTreeMap<u64, u64>,
     pub now_wall_us: u64,
     /// Ages are measured up to this time, which is earlier than the present while the clock is suspect.
@@ -90,11 +89,11 @@ pub fn why_kept(
     for nth in newest_first {
         let file = &files[nth];
         if last != Some(file.generation) {
-            generations = generations + 1;
+            generations += 1;
             last = Some(file.generation);
         }
-        let with_it = bytes.saturating_add(file.bytes);
-        is_full |= rules.settings.keep_bytes != 0 && with_it > rules.settings.keep_bytes;
+        let bytes_if_kept = bytes.saturating_add(file.bytes);
+        is_full |= rules.settings.keep_bytes != 0 && bytes_if_kept > rules.settings.keep_bytes;
         let needs = |member: &&MemberGeneration| {
             if is_full {
                 generations == 1 && member.answers && member.generation == Some(file.generation)
@@ -113,11 +112,13 @@ pub fn why_kept(
             () => None,
         };
         if why[nth].is_some() {
-            bytes = with_it;
+            bytes = bytes_if_kept;
         }
         let way_back =
             rules.ways_back.iter().rfind(|way| way.generations.contains(&file.generation));
-        if let Some(way) = way_back.filter(|_| !matches!(why[nth], Some(KeepReason::Needed(_)))) {
+        if let Some(way) = way_back
+            && !matches!(why[nth], Some(KeepReason::Needed(_)))
+        {
             why[nth] = Some(KeepReason::Restore { until_wall_us: way.until_wall_us });
         }
     }

@@ -7,7 +7,6 @@ use crate::types::NodeId;
 
 /// The links between all members, as one node knows them.
 pub struct MemberConnectivity<F> {
-    /// The heartbeat of a member, if it is recent.
     pub beat: F,
     pub silence_ms: u64,
 }
@@ -38,13 +37,12 @@ impl<'a, F: Fn(NodeId) -> Option<&'a Beat>> MemberConnectivity<F> {
 
     /// Whether the two nodes hear each other. If only one of them reports, that report decides.
     fn is_connected(&self, one: NodeId, other: NodeId) -> bool {
-        let hears =
-            |by: NodeId, of: NodeId| {
-                let mut views = (self.beat)(by)?.views.iter();
-                Some(views.any(|view| {
-                    view.node == of.0 && !view.refused && view.silent_ms < self.silence_ms
-                }))
-            };
+        let hears = |by: NodeId, of: NodeId| {
+            let views = &(self.beat)(by)?.views;
+            let mut heard =
+                views.iter().filter(|view| !view.refused && view.silent_ms < self.silence_ms);
+            Some(heard.any(|view| view.node == of.0))
+        };
         let reports = [hears(one, other), hears(other, one)];
         reports.contains(&Some(true)) && !reports.contains(&Some(false))
     }

@@ -26,11 +26,9 @@ pub struct SpaceFacts {
     pub spare_bytes: u64,
     /// The older files that members, the archive or the undoing of a restore need.
     pub held_bytes: u64,
-    /// The length of the current file.
     pub file_bytes: u64,
     /// The length of the base that a pack would build.
     pub live_bytes: u64,
-    /// What clients are expected to write during a pack.
     pub growth_bytes: u64,
     /// A pack that frees less never helps.
     pub gain_bytes_min: u64,
@@ -41,7 +39,6 @@ impl SpaceFacts {
         self.spare_bytes.saturating_add(self.held_bytes)
     }
 
-    /// Whether there is room for a pack.
     pub fn fits(&self) -> bool {
         self.room_bytes() >= for_base(self.live_bytes)
     }

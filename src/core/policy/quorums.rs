@@ -14,8 +14,8 @@ use crate::replication::quorum::majority;
 /// Whether the senders of these heartbeats would still know after a crash that Raft has committed `index`. At least
 /// one must have stored it, and so must all others that take part and can write.
 pub fn have_stored<'a>(beats: impl Iterator<Item = &'a Beat>, index: u64) -> bool {
-    let has_it = |beat: &&Beat| beat.raft_applied >= index && !beat.raft_commit_unstored;
-    let (have, lack): (Vec<&Beat>, Vec<&Beat>) = beats.partition(has_it);
+    let has_stored = |beat: &&Beat| beat.raft_applied >= index && !beat.raft_commit_unstored;
+    let (have, lack): (Vec<&Beat>, Vec<&Beat>) = beats.partition(has_stored);
     !have.is_empty() && lack.iter().all(|beat| !beat.takes_part || !beat.failing.is_empty())
 }
 

@@ -10,7 +10,6 @@ const KEPT_US: u64 = 86_400_000_000;
 /// The files that have the state before one restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PreRestoreFiles {
-    /// The generation that the restore has created.
     pub restore: u64,
     pub generations: RangeInclusive<u64>,
     pub until_wall_us: u64,
@@ -23,7 +22,7 @@ pub fn ways_back(
     released: u64,
     ages_wall_us: u64,
 ) -> Vec<PreRestoreFiles> {
-    let of = |restore: &Restore| {
+    let files_of = |restore: &Restore| {
         let number = restore.generation;
         let record = record(restore.generation)?;
         // If there were commits during the restore, only the new generation's file says which of them was the last.
@@ -36,7 +35,7 @@ pub fn ways_back(
             until_wall_us,
         })
     };
-    restores.iter().filter_map(of).collect()
+    restores.iter().filter_map(files_of).collect()
 }
 
 /// The generation of the newest restore that a node reports as released by `ctl restore --release`; 0 if none. A

@@ -3,13 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use super::{QuorumProof, VoterPositionReport, is_sound, name, order};
+use super::{CountedReports, QuorumProof, VoterPositionReport, is_sound, order};
 use crate::control::State;
 use crate::replication::quorum::majority;
 use crate::replication::wire::Position;
 use crate::types::{BootId, NodeId, Tip};
-
-type CountedReports<'a> = BTreeMap<NodeId, &'a VoterPositionReport>;
 
 /// Looks for a proof without a majority of clean reports (see `election`).
 pub(super) fn enough(
@@ -32,11 +30,8 @@ pub(super) fn enough(
     let bounded = bounds.get(..needed - counted.len())?;
     // Leaves out nodes that have unrepaired damage, since no other node may fetch from them.
     let voters = state.voters().len();
-    let sound: CountedReports<'_> = counted
-        .iter()
-        .filter(|(_, report)| is_sound(report, voters))
-        .map(|(id, report)| (*id, *report))
-        .collect();
+    let mut sound = counted.clone();
+    sound.retain(|_, report| is_sound(report, voters));
     let held = bounded.iter().all(|(_, bound)| is_held(state, bound, &sound));
     (held || mutant!(FloorNotHeld))
         .then(|| QuorumProof { bounded: bounded.iter().map(|(id, _)| *id).collect(), lives: None })
@@ -51,11 +46,7 @@ fn recovering<'a>(
 }
 
 fn bound_of(report: &VoterPositionReport) -> Option<Position> {
-    if mutant!(UnknownBoundCounts) {
-        Some(report.bound.unwrap_or(report.position))
-    } else {
-        report.bound
-    }
+    if !mutant!(UnknownBoundCounts) { report.bound } else { report.bound.or(Some(report.position)) }
 }
 
 /// The boot of the last elected process, if it still runs and its file has a transaction of its epoch.
@@ -90,18 +81,14 @@ pub(super) fn blocked(
     if counted.len() == reports.len() || reports.len() < majority(state.voters().len()) {
         return None;
     }
-    let has = greatest(counted);
-    let after = has.map_or(0, |tip| tip.seq.0);
-    let may_be = recovering(reports, counted).filter_map(|(_, report)| report.bound);
-    let may_be = may_be.map(|bound| bound.tip).max_by_key(order);
-    let beyond = may_be.filter(|bound| has.is_none_or(|has| order(bound) > order(&has)));
+    let held = greatest(counted);
+    let after = held.map_or(0, |tip| tip.seq.0);
+    let bounds = recovering(reports, counted).filter_map(|(_, report)| report.bound);
+    let greatest_bound = bounds.map(|bound| bound.tip).max_by_key(order);
+    let beyond = greatest_bound.filter(|bound| held.is_none_or(|held| order(bound) > order(&held)));
     let missing = match beyond {
-        Some(bound) if bound.seq.0 > after => {
-            format!(
-                "seq {} to {} may be committed, but no undamaged file has them",
-                after + 1,
-                bound.seq
-            )
+        Some(Tip { seq, .. }) if seq.0 > after => {
+            format!("seq {} to {seq} may be committed, but no undamaged file has them", after + 1)
         }
         Some(bound) => format!(
             "transactions of epoch {} up to seq {} may be committed, but no undamaged file has them",
@@ -126,7 +113,7 @@ fn reported_by(
     report: Option<&VoterPositionReport>,
     counted: &CountedReports<'_>,
 ) -> String {
-    let name = name(state, id);
+    let name = state.name_of(id);
     let at = |tip: &Tip| format!("seq {} of epoch {}", tip.seq, tip.epoch);
     match report {
         None => format!("{name} has not reported"),

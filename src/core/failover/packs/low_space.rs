@@ -33,11 +33,8 @@ impl Controller {
             && check_in_sync(view).is_ok()
             && can_finish(view);
         if may_begin {
-            let cause = format!(
-                "disk space is low on {} ({} left)",
-                name(view, voter),
-                bytes_text(room_bytes)
-            );
+            let room = bytes_text(room_bytes);
+            let cause = format!("disk space is low on {} ({room} left)", name(view, voter));
             self.start_pack(view, format!("{AUTOMATIC}, {cause}"), out);
         }
         may_begin
@@ -45,7 +42,7 @@ impl Controller {
 }
 
 fn has_room(view: &ControllerView<'_>, id: NodeId) -> bool {
-    view.is_alive(id) && view.beat(id).is_some_and(|beat| disk_space::check(beat).is_ok())
+    view.live_heartbeat(id).is_some_and(|beat| disk_space::check(beat).is_ok())
 }
 
 /// A voter on which a pack is due and still fits, and its room in bytes. A report about an older file does not count.

@@ -59,13 +59,6 @@ pub struct AdminRequestHandler {
     heard: ForwardedRequests,
 }
 
-impl AdminRequestHandler {
-    pub fn has_open(&self) -> bool {
-        !self.open.is_empty()
-    }
-}
-
-/// An administrator's request that is not answered yet.
 #[derive(Serialize, Deserialize)]
 struct PendingAdminRequest {
     /// The shell's number for the answer.
@@ -80,7 +73,6 @@ struct PendingAdminRequest {
 }
 
 impl PendingAdminRequest {
-    /// Sends the request to the leader of the present term, if that is due.
     fn forward(&mut self, number: u64, leader: NodeId, cx: &mut Context) {
         if !self.forwarded.take(FORWARD_AGAIN_MS, cx.now) {
             return;
@@ -97,10 +89,6 @@ impl PendingAdminRequest {
 
 fn own_asked(number: u64, cx: &Context) -> Asked {
     Asked { node: cx.setup.id.0, boot: cx.setup.boot.0, number }
-}
-
-fn is_status(request: &AdminRequest) -> bool {
-    matches!(request.verb, Some(Verb::Status(_)))
 }
 
 /// For a node that has lost its Raft log: the refusal that explains why it knows none of the cluster's decisions, and
@@ -143,27 +131,29 @@ pub fn seen(request: &AdminRequest, cx: &Context) -> Seen {
     }
 }
 
-fn is_ours(asked: &Asked, cx: &Context) -> bool {
-    asked.node == cx.setup.id.0 && asked.boot == cx.setup.boot.0
+fn is_ours(request_id: &Asked, cx: &Context) -> bool {
+    request_id.node == cx.setup.id.0 && request_id.boot == cx.setup.boot.0
 }
 
 impl AdminRequestHandler {
+    pub fn has_open(&self) -> bool {
+        !self.open.is_empty()
+    }
+
     /// Handles an administrator's request. If this node cannot answer it alone, the request waits for the Raft leader.
     pub fn on_admin(&mut self, request: u64, message: AdminRequest, own: &Beat, cx: &mut Context) {
-        if let Some(why) = knows_no_decision(cx).filter(|_| !is_status(&message)) {
+        if !matches!(message.verb, Some(Verb::Status(_)))
+            && let Some(why) = knows_no_decision(cx)
+        {
             let outcome = Outcome::Elsewhere.into();
-            let reply = AdminReply { outcome, ..refusal(message.id, why) };
-            cx.answer_request(request, reply);
-            return;
+            return cx.answer_request(request, AdminReply { outcome, ..refusal(message.id, why) });
         }
         if let Some(reply) = answer_here(&message, own, cx) {
-            cx.answer_request(request, reply);
-            return;
+            return cx.answer_request(request, reply);
         }
         if self.open.len() >= OPEN_MAX {
             let why = "too many requests wait for the Raft leader; try again later";
-            cx.answer_request(request, refusal(message.id, why));
-            return;
+            return cx.answer_request(request, refusal(message.id, why));
         }
         self.count += 1;
         let seen = seen(&message, cx);
@@ -179,24 +169,19 @@ impl AdminRequestHandler {
         for number in numbers {
             let open = self.open.get_mut(&number).expect("it is open");
             let waited_ms = cx.now.since_ms(open.since);
-            let newest = if mutant!(GivenTwice) {
-                cx.raft.driver().term()
-            } else {
-                cx.raft.driver().applied_term()
-            };
-            let free = open.given.is_none_or(|term| newest > term);
-            match cx.raft.driver().leader() {
+            let raft = cx.raft.driver();
+            let newest_term = if !mutant!(GivenTwice) { raft.applied_term() } else { raft.term() };
+            let may_submit = open.given.is_none_or(|term| newest_term > term);
+            match raft.leader() {
                 _ if waited_ms >= REQUEST_FORGOTTEN_MS => {
                     self.open.remove(&number);
                 }
-                Some(leader) if free => self.give(number, leader, own, cx),
+                Some(leader) if may_submit => self.give(number, leader, own, cx),
                 Some(_) if mutant!(ForwardedOnce) => {}
-                Some(leader)
-                    if leader != cx.setup.id && open.given == Some(cx.raft.driver().term()) =>
-                {
+                Some(leader) if leader != cx.setup.id && open.given == Some(raft.term()) => {
                     open.forward(number, leader, cx)
                 }
-                None if free
+                None if may_submit
                     && waited_ms >= LEADER_WAIT_MS + speed::ms_for(Steps::RAFT_ELECTION, cx) =>
                 {
                     let why = "the nodes have no Raft leader: fewer than a majority can reach each other. Start the \
@@ -218,9 +203,8 @@ impl AdminRequestHandler {
         if leader != cx.setup.id {
             return open.forward(number, leader, cx);
         }
-        let asked = own_asked(number, cx);
         let message = open.message.clone();
-        if let Some(done) = answer_as_leader(asked, message, &open.seen, own, cx) {
+        if let Some(done) = answer_as_leader(own_asked(number, cx), message, &open.seen, own, cx) {
             self.tell(number, done, cx);
         }
     }
@@ -233,8 +217,8 @@ impl AdminRequestHandler {
         own: &Beat,
         cx: &mut Context,
     ) -> HandlerResult {
-        let AdminForward { asked, request, term, seen } = forward;
-        let asked = asked.ok_or("a request without a sender")?;
+        let AdminForward { asked: request_id, request, term, seen } = forward;
+        let request_id = request_id.ok_or("a request without a sender")?;
         let seen = seen.ok_or("a request that does not say what it acts on")?;
         let request = AdminRequest::decode(request)?;
         // If this node does not lead in that term, there is a later term or will be soon, and the asking node gives the
@@ -242,22 +226,20 @@ impl AdminRequestHandler {
         if !cx.raft.driver().is_leader() || cx.raft.driver().term() != term {
             return Ok(());
         }
-        let answer = self.heard.once(term, &asked, || {
-            let done = answer_as_leader(asked, request.clone(), &seen, own, cx)?;
+        let answer = self.heard.once(term, &request_id, || {
+            let done = answer_as_leader(request_id, request.clone(), &seen, own, cx)?;
             Some(rejection::answer(&request, done).encode_to_vec().into())
         });
         if let Some(reply) = answer {
-            let reply = AdminForwardReply { asked: Some(asked), reply, term };
+            let reply = AdminForwardReply { asked: Some(request_id), reply, term };
             cx.send(from, Kind::AdminForwardReply(reply));
         }
         Ok(())
     }
 
     fn tell(&mut self, number: u64, done: Result<String, Rejection>, cx: &mut Context) {
-        let Some(PendingAdminRequest { request, message, .. }) = self.open.remove(&number) else {
-            return;
-        };
-        cx.answer_request(request, rejection::answer(&message, done));
+        let Some(open) = self.open.remove(&number) else { return };
+        cx.answer_request(open.request, rejection::answer(&open.message, done));
     }
 
     /// The Raft leader has answered a request that this node passed on.
@@ -266,15 +248,15 @@ impl AdminRequestHandler {
         forwarded: AdminForwardReply,
         cx: &mut Context,
     ) -> HandlerResult {
-        let AdminForwardReply { asked, reply, term } = forwarded;
-        let asked = asked.ok_or("an answer without a recipient")?;
+        let AdminForwardReply { asked: request_id, reply, term } = forwarded;
+        let request_id = request_id.ok_or("an answer without a recipient")?;
         let reply = AdminReply::decode(reply)?;
         // A late answer of an earlier leader says nothing about what the present one does.
         let fits =
             |open: &PendingAdminRequest| open.given == Some(term) && open.message.id == reply.id;
-        if is_ours(&asked, cx)
-            && self.open.get(&asked.number).is_some_and(fits)
-            && let Some(open) = self.open.remove(&asked.number)
+        if is_ours(&request_id, cx)
+            && self.open.get(&request_id.number).is_some_and(fits)
+            && let Some(open) = self.open.remove(&request_id.number)
         {
             cx.answer_request(open.request, reply);
         }
@@ -290,21 +272,21 @@ impl AdminRequestHandler {
         applied: &ApplyOutcome,
         cx: &mut Context,
     ) {
-        let (Some(asked), Some(kind)) = (&command.asked, &command.kind) else { return };
-        if !is_ours(asked, cx) {
+        let Command { asked: Some(request_id), kind: Some(kind), .. } = command else { return };
+        if !is_ours(request_id, cx) {
             return;
         }
         match applied {
-            ApplyOutcome::Changed => self.tell(asked.number, Ok(what_was_done(kind, cx)), cx),
+            ApplyOutcome::Changed => self.tell(request_id.number, Ok(what_was_done(kind, cx)), cx),
             ApplyOutcome::Refused(_) if outdated => {
-                if let Some(open) = self.open.get_mut(&asked.number) {
+                if let Some(open) = self.open.get_mut(&request_id.number) {
                     open.given = None;
                 }
             }
             ApplyOutcome::Refused(refusal) => {
-                let Some(open) = self.open.get(&asked.number) else { return };
+                let Some(open) = self.open.get(&request_id.number) else { return };
                 let declined = Rejection::by_state(with_remedy(refusal), &open.seen, cx);
-                self.tell(asked.number, Err(declined), cx);
+                self.tell(request_id.number, Err(declined), cx);
             }
         }
     }
@@ -312,10 +294,7 @@ impl AdminRequestHandler {
     /// Answers the requests that were given to leaders with "outcome unknown": the leader's snapshot has replaced a
     /// part of the log, so this node cannot learn their results.
     pub fn on_log_skipped(&mut self, cx: &mut Context) {
-        let given = self.open.iter().filter(|(_, open)| open.given.is_some());
-        let numbers: Vec<u64> = given.map(|(number, _)| *number).collect();
-        for number in numbers {
-            let open = self.open.remove(&number).expect("just seen");
+        for (_, open) in self.open.extract_if(.., |_, open| open.given.is_some()) {
             let message =
                 "this node was too far behind to learn the result: see `packmaster ctl history`";
             let outcome = Outcome::Unknown.into();

@@ -49,11 +49,9 @@ pub struct FileCopyServer {
     /// The reads in progress, by job: the shell's number of the request, and the tool's.
     reads: BTreeMap<u64, (u64, u64)>,
     lists: Vec<PendingFileListRequest>,
-    /// Number of confirmations that this process has begun.
     begun: u64,
 }
 
-/// A request for the list of files that waits for its confirmation.
 #[derive(Serialize, Deserialize)]
 struct PendingFileListRequest {
     /// The shell's number of the request, and the tool's.
@@ -64,7 +62,6 @@ struct PendingFileListRequest {
     confirmation: Option<MasterConfirmation>,
 }
 
-/// The files that were kept aside.
 fn orphans(cx: &Context) -> Result<Vec<OfferedFile>, DiskError> {
     let disk = &cx.setup.disk;
     let mut names = disk.list()?;
@@ -98,12 +95,9 @@ impl FileCopyServer {
             }
             Some(Verb::ListFiles(_)) => match self.may_wait(cx) {
                 Ok(()) => {
-                    self.lists.push(PendingFileListRequest {
-                        request,
-                        id,
-                        since: cx.now,
-                        confirmation: None,
-                    });
+                    let list =
+                        PendingFileListRequest { request, id, since: cx.now, confirmation: None };
+                    self.lists.push(list);
                     return Some(());
                 }
                 Err(why) => elsewhere(id, why.0),

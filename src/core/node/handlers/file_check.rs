@@ -34,14 +34,8 @@ pub(in crate::node) struct FilePresenceChecker {
 
 impl FilePresenceChecker {
     pub(in crate::node) fn begin_at(now: Now) -> FilePresenceChecker {
-        FilePresenceChecker {
-            due_us: now.mono_us + 1000 * NAMES_EVERY_MS,
-            ..FilePresenceChecker::default()
-        }
-    }
-
-    fn is_checking(&self) -> bool {
-        self.checking || self.checking_raft_log
+        let due_us = now.mono_us + 1000 * NAMES_EVERY_MS;
+        FilePresenceChecker { due_us, ..FilePresenceChecker::default() }
     }
 }
 
@@ -64,7 +58,7 @@ fn expected(cx: &Context) -> ExpectedFiles {
         name: cx.file.shelf().name().to_owned(),
         synced: (!cx.file.cutting()).then(|| (cx.file.generation(), cx.file.durable().offset)),
         promised: trusted.then_some(cx.voter.promised()),
-        loss: cx.voter.recovering().filter(|_| !recovered),
+        loss: if recovered { None } else { cx.voter.recovering() },
         marks: marks.into_iter().filter(|mark| mark.1).map(|mark| mark.0).collect(),
         kept: cx.setup.kept.clone(),
         aside: cx.now.wall_us.to_string(),
@@ -73,7 +67,7 @@ fn expected(cx: &Context) -> ExpectedFiles {
 
 impl FilePresenceChecker {
     pub(in crate::node) fn names_due_us(&self) -> u64 {
-        if self.is_checking() { u64::MAX } else { self.due_us }
+        if self.checking || self.checking_raft_log { u64::MAX } else { self.due_us }
     }
 
     pub(in crate::node) fn poll_file_check(&mut self, cx: &mut Context) {
@@ -122,22 +116,21 @@ impl FilePresenceChecker {
 
     /// The results of the file checks, for this node's report; None if there is nothing to report.
     pub(in crate::node) fn files_report(&self, cx: &Context) -> Option<FilesReport> {
-        let FilePresenceChecker { restored, failed, .. } = self;
         let report = FilesReport {
-            restored: *restored,
+            restored: self.restored,
             nameless: cx.file.nameless().cloned().unwrap_or_default(),
-            failed: failed.join("; "),
+            failed: self.failed.join("; "),
         };
         (report != FilesReport::default()).then_some(report)
     }
 }
 
 fn on_nameless(nameless: Option<String>, cx: &mut Context) {
-    let was = cx.file.is_nameless();
-    if was != nameless.is_some() {
+    let was_nameless = cx.file.is_nameless();
+    if was_nameless != nameless.is_some() {
         cx.heartbeat_soon();
     }
-    if let Some(why) = nameless.as_ref().filter(|_| !was) {
+    if !was_nameless && let Some(why) = &nameless {
         slog::crit!(cx.log, "the data file was removed, renamed or replaced while this node was running, and can't be \
             put back: until it is back, nothing that this node writes counts. Do not stop this node: its open file may \
             be the last copy"; "file" => cx.file.shelf().name(), "why" => why);
@@ -148,10 +141,10 @@ fn on_nameless(nameless: Option<String>, cx: &mut Context) {
 }
 
 impl FilePresenceChecker {
-    pub(in crate::node) fn on_checked(&mut self, looked: FileCheckFindings, cx: &mut Context) {
+    pub(in crate::node) fn on_checked(&mut self, findings: FileCheckFindings, cx: &mut Context) {
         self.checking = false;
         self.due_us = cx.now.mono_us + 1000 * NAMES_EVERY_MS;
-        let FileCheckFindings { restored, failed, nameless } = looked;
+        let FileCheckFindings { restored, failed, nameless } = findings;
         restored.iter().for_each(|name| self.on_restored(name, cx));
         if restored.iter().any(|name| name == cx.file.shelf().name() || name == CURRENT) {
             cx.emit(Event::VerifyAgain);

@@ -57,7 +57,8 @@ impl HeartbeatSender {
     pub fn on_peer_down(&mut self, peer: NodeId, refused: bool) {
         // An election may wait for the news that the peer's process is gone. So the next heartbeat skips the delay
         // `BEAT_SOON_US`, once for each such process.
-        if self.told.remove(&peer).is_some() && refused {
+        let was_connected = self.told.remove(&peer).is_some();
+        if was_connected && refused {
             self.sent = None;
         }
     }
@@ -75,36 +76,36 @@ impl HeartbeatSender {
 /// number would quarantine a node whose disk is intact. So a number is only remembered when this node's own log or file
 /// confirms that it is possible.
 fn note_what_it_had(from: NodeId, beat: &Beat, cx: &mut Context) {
-    let fenced = beat.promise_durable <= cx.control.epoch().0;
-    if fenced || mutant!(ViewBelieved) {
+    let is_fenced = beat.promise_durable <= cx.control.epoch().0;
+    if is_fenced || mutant!(ViewBelieved) {
         cx.peers.health_mut().on_promised(from, beat.promise_durable);
     }
-    let position = beat.position.as_ref().filter(|_| beat.open && fenced);
-    let tip = position.and_then(|at| wire::tip("tip", at.tip.as_ref()).ok());
-    if let Some(tip) = tip.filter(|tip| cx.file.shelf().find(tip).unwrap_or(false)) {
+    if !beat.open || !is_fenced {
+        return;
+    }
+    let Some(position) = &beat.position else { return };
+    let Ok(tip) = wire::tip("tip", position.tip.as_ref()) else { return };
+    if cx.file.shelf().find(&tip).unwrap_or(false) {
         cx.peers.health_mut().on_acked(from, beat.promised, tip.seq.0);
     }
     // A witness has no file to compare, and trusts the master. If a data node was elected as the only data voter, no
     // other node can tell it that its disk was rolled back.
     let is_master = cx.control.master() == Some((from, BootId(beat.boot)))
         && beat.promised == cx.control.epoch().0;
-    if let Some(tip) = tip.filter(|_| is_master && members::is_witness(cx)) {
-        let slaves = beat
-            .views
-            .iter()
-            .filter(|view| view.acked_epoch == beat.promised && view.acked_seq <= beat.written_seq);
-        for (node, seq) in
-            slaves.map(|view| (NodeId(view.node), view.acked_seq)).chain([(from, tip.seq.0)])
-        {
-            cx.peers.health_mut().on_acked(node, beat.promised, seq);
+    if is_master && members::is_witness(cx) {
+        for view in &beat.views {
+            if view.acked_epoch == beat.promised && view.acked_seq <= beat.written_seq {
+                cx.peers.health_mut().on_acked(NodeId(view.node), beat.promised, view.acked_seq);
+            }
         }
+        cx.peers.health_mut().on_acked(from, beat.promised, tip.seq.0);
     }
 }
 
 fn told_disbeliefs(cx: &Context) -> Vec<Disbelief> {
     let shared =
         cx.peers.disbelieved().iter().filter(|(_, kind, _)| *kind != OddityKind::OtherAuthority);
-    let told = shared.map(|(node, kind, claim)| Disbelief {
+    let reported = shared.map(|(node, kind, claim)| Disbelief {
         node: node.0,
         kind: kind.into(),
         cause: claim.cause,
@@ -112,15 +113,7 @@ fn told_disbeliefs(cx: &Context) -> Vec<Disbelief> {
         age_ms: cx.now.since_ms(claim.last),
         times: claim.times,
     });
-    told.collect()
-}
-
-impl HeartbeatSender {
-    fn read_free_space(&mut self, cx: &mut Context) {
-        if self.free_space_read.take(FREE_SPACE_EVERY_MS, cx.now) {
-            cx.file.note_free_bytes(cx.setup.disk.free_bytes().ok());
-        }
-    }
+    reported.collect()
 }
 
 pub fn on_heartbeat(from: NodeId, mut beat: Beat, cx: &mut Context) -> HandlerResult {
@@ -144,7 +137,7 @@ pub fn on_heartbeat(from: NodeId, mut beat: Beat, cx: &mut Context) -> HandlerRe
         }
     }
     let known = cx.peers.health().beat(from).filter(|known| known.boot == beat.boot);
-    let newer = known.is_none();
+    let is_new_process = known.is_none();
     if let Some(known) = known {
         match &mut beat.report {
             None => beat.report.clone_from(&known.report),
@@ -156,7 +149,7 @@ pub fn on_heartbeat(from: NodeId, mut beat: Beat, cx: &mut Context) -> HandlerRe
     }
     cx.peers.health_mut().on_heartbeat(from, beat, cx.now);
     cx.decide_soon();
-    if newer {
+    if is_new_process {
         cx.heartbeat_soon();
     }
     Ok(())
@@ -167,7 +160,9 @@ impl HeartbeatSender {
     pub fn poll(&mut self, cx: &mut Context) -> bool {
         let due = cx.now.mono_us >= self.due_us(cx) && !cx.is_exited();
         if due {
-            self.read_free_space(cx);
+            if self.free_space_read.take(FREE_SPACE_EVERY_MS, cx.now) {
+                cx.file.note_free_bytes(cx.setup.disk.free_bytes().ok());
+            }
             if cx.setup.timing.reports_times && self.reports(cx) {
                 self.lacking.update(cx);
             }
@@ -183,7 +178,7 @@ impl HeartbeatSender {
     /// Whether the next heartbeat has a report for any peer: at once if there is news, and otherwise at intervals.
     pub fn reports(&self, cx: &Context) -> bool {
         let due = |peer: &NodeId| {
-            self.told.get(peer).is_none_or(|told| told.report.is_due(REPORT_EVERY_MS, cx.now))
+            self.told.get(peer).is_none_or(|timers| timers.report.is_due(REPORT_EVERY_MS, cx.now))
         };
         cx.is_heartbeat_soon() || other_members(cx).iter().any(due)
     }
@@ -196,17 +191,19 @@ impl HeartbeatSender {
         for peer in other_members(cx) {
             let mut beat = beat.clone();
             // A connection may be open before the core learns of it. So the first heartbeat on it has a full report.
-            if let Some(told) = self.told.get_mut(&peer) {
-                if !told.report.take(REPORT_EVERY_MS, cx.now) && !soon {
+            if let Some(timers) = self.told.get_mut(&peer) {
+                if !timers.report.take(REPORT_EVERY_MS, cx.now) && !soon {
                     beat.report = None;
                 }
                 if let Some(report) = &mut beat.report
-                    && !told.process.take(PROCESS_EVERY_MS, cx.now)
+                    && !timers.process.take(PROCESS_EVERY_MS, cx.now)
                 {
                     report.process = None;
                 }
             }
-            if let Some(report) = beat.report.as_mut().filter(|_| cx.setup.timing.reports_times) {
+            if cx.setup.timing.reports_times
+                && let Some(report) = &mut beat.report
+            {
                 report.wall_us = cx.clock.own_us();
             }
             cx.send(peer, Kind::Beat(Box::new(beat)));

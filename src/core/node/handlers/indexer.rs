@@ -35,7 +35,6 @@ pub(in crate::node) struct Indexer {
     of: Chain,
     saved: Option<SavedIndexExtent>,
     job: Option<u64>,
-    /// The job replaces an index that cannot be read.
     is_replacing: bool,
     /// The result of the last job, until the open file can use it.
     written: Option<Box<NewlySavedIndex>>,
@@ -62,11 +61,9 @@ impl ScrubFindings<'_> {
 
 impl Indexer {
     pub(in crate::node) fn new(shelf: &Shelf) -> Indexer {
-        let of = shelf.base_hash();
-        let saved = shelf.opened_by();
         Indexer {
-            of,
-            saved,
+            of: shelf.base_hash(),
+            saved: shelf.opened_by(),
             job: None,
             is_replacing: false,
             written: None,
@@ -84,7 +81,8 @@ impl Indexer {
         let is_large = cx.file.tip().offset >= cx.setup.index_bytes_min;
         if self.of != cx.file.base_hash() {
             // The old index of a large file need not be removed, because a new index soon replaces it.
-            if self.cancel(cx) && !is_large {
+            let may_exist = self.cancel(cx);
+            if may_exist && !is_large {
                 local_file::remove(vec![INDEX.into()], cx);
             }
             *self = Indexer::new(cx.file.shelf());

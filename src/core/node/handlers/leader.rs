@@ -26,8 +26,8 @@ impl ControllerRunner {
             cx.raft.take_packs_asked();
             return false;
         }
-        let is_asked = cx.take_decide_soon();
-        let due = cx.now.mono_us >= self.due_us || is_asked || cx.is_heartbeat_soon();
+        let is_requested = cx.take_decide_soon();
+        let due = cx.now.mono_us >= self.due_us || is_requested || cx.is_heartbeat_soon();
         if due {
             self.due_us = cx.now.mono_us + CONTROLLER_EVERY_US;
         }
@@ -63,11 +63,11 @@ impl ControllerRunner {
 
     pub(in crate::node) fn ask_promote(
         &mut self,
-        asked: PromoteRequest,
+        request: PromoteRequest,
         epoch: Epoch,
         cx: &Context,
     ) {
-        self.controller.ask_promote(asked, epoch, cx.now);
+        self.controller.ask_promote(request, epoch, cx.now);
     }
 
     pub(in crate::node) fn put_report(&self, report: &mut NodeReport) {

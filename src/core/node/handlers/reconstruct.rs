@@ -61,7 +61,6 @@ pub(in crate::node) struct FileReconstructor {
 struct ReconstructionBackoff {
     since: Now,
     ms: u64,
-    /// How many attempts have ended without success.
     failures: u32,
     /// The processes of other nodes that were running when the last attempt began.
     asked: BTreeSet<(NodeId, u64)>,
@@ -76,12 +75,10 @@ struct ReconstructionAttempt {
     /// The nodes that remain to be compared. The comparison with the last one is in progress, and has reached `offset`.
     peers: Vec<NodeId>,
     offset: u64,
-    /// The blocks of each node that differ.
     copies: BTreeMap<NodeId, Patches>,
     stage: ReconstructionStage,
 }
 
-/// The stage that an attempt has reached.
 #[derive(Serialize, Deserialize)]
 enum ReconstructionStage {
     Summing { job: u64 },
@@ -101,7 +98,6 @@ impl ReconstructionAttempt {
         }
     }
 
-    /// The end of the bytes that are compared now.
     fn until(&self) -> u64 {
         self.damaged.end().min((self.offset / COMPARED_BYTES_MAX + 1) * COMPARED_BYTES_MAX)
     }
@@ -145,7 +141,9 @@ impl FileReconstructor {
     }
 
     pub(in crate::node) fn poll_reconstruction(&mut self, cx: &mut Context) {
-        self.kept.take_if(|_| cx.voter.recovering().is_none());
+        if cx.voter.recovering().is_none() {
+            self.kept = None;
+        }
         let Some(damaged) = self.damaged(cx) else { return self.rest(cx) };
         let pause = self.pause.get_or_insert_with(|| ReconstructionBackoff {
             since: cx.now,
@@ -166,8 +164,8 @@ impl FileReconstructor {
             return;
         }
         let running = others(cx);
-        let has_news = pause.failures > 0 && !running.is_subset(&pause.asked);
-        if !has_news && cx.now.since_ms(pause.since) < pause.ms {
+        let has_new_peer = pause.failures > 0 && !running.is_subset(&pause.asked);
+        if !has_new_peer && cx.now.since_ms(pause.since) < pause.ms {
             return;
         }
         let peers = running.iter().rev().map(|(id, _)| *id).collect();
@@ -215,9 +213,9 @@ impl FileReconstructor {
         cx.voter.note_unrestored_at(None);
     }
 
-    /// Ends the attempt without success.
     fn fail(&mut self, cx: &Context) {
-        let (Some(attempt), Some(pause)) = (self.attempt.take(), &mut self.pause) else { return };
+        let Some(attempt) = self.attempt.take() else { return };
+        let Some(pause) = &mut self.pause else { return };
         let ms = (RESTORE_AFTER_MS << pause.failures.min(8)).min(RESTORE_AGAIN_MS_MAX);
         pause.since = cx.now;
         pause.ms = ms + attempt.damaged.end() / BYTES_PER_PAUSE_MS;
@@ -254,10 +252,8 @@ impl FileReconstructor {
         if is_useless {
             return self.fail(cx);
         }
-        attempt.stage = ReconstructionStage::Merging {
-            job: start(ReconstructJob::Merge(damaged, copies), cx),
-            checksum,
-        };
+        let job = start(ReconstructJob::Merge(damaged, copies), cx);
+        attempt.stage = ReconstructionStage::Merging { job, checksum };
     }
 
     /// Handles another node's answer: those of its blocks that differ from this node's.
@@ -336,10 +332,10 @@ impl FileReconstructor {
     // ---- the result ----
 
     fn on_lacks(&mut self, offset: u64, cx: &mut Context) {
-        if let Some(ReconstructionAttempt { damaged: ReconstructTarget::Kept(kept), stage, .. }) =
-            &self.attempt
-            && let (ReconstructionStage::Merging { checksum, .. }, Some(pause)) =
-                (stage, &mut self.pause)
+        if let Some(attempt) = &self.attempt
+            && let ReconstructTarget::Kept(kept) = &attempt.damaged
+            && let ReconstructionStage::Merging { checksum, .. } = &attempt.stage
+            && let Some(pause) = &mut self.pause
         {
             pause.useless = Some(*checksum);
             if cx.voter.note_unrestored_at(Some(offset)) {
@@ -356,19 +352,19 @@ impl FileReconstructor {
         let Some(attempt) = &mut self.attempt else { return };
         let shelf = cx.file.shelf();
         let tip = restored.tip;
-        let has_it = shelf.tip() == tip || shelf.find(&tip).unwrap_or(false);
+        let has_tip = shelf.tip() == tip || shelf.find(&tip).unwrap_or(false);
         let stage = match &attempt.damaged {
             // If other nodes know of later transactions, the file was already too short before it was damaged.
             ReconstructTarget::Kept(kept) => {
                 let epochs = [kept.epoch, cx.voter.promised()];
                 let is_short =
                     epochs.iter().any(|epoch| voter::is_remembered_beyond(*epoch, tip.seq, cx));
-                let continues = (!has_it && !shelf.is_placeholder()).then(|| shelf.tip());
+                let continues = (!has_tip && !shelf.is_placeholder()).then(|| shelf.tip());
                 let save = ReconstructJob::Save { kept: kept.clone(), restored, continues };
                 (!is_short).then(|| ReconstructionStage::Saving { job: start(save, cx) })
             }
             ReconstructTarget::InUse { name, .. }
-                if has_it && name == shelf.name() && !cx.file.cutting() =>
+                if has_tip && name == shelf.name() && !cx.file.cutting() =>
             {
                 write(restored.blocks, cx)
             }
@@ -387,14 +383,8 @@ impl FileReconstructor {
         result: DiskTaskResult,
         cx: &mut Context,
     ) {
-        let Some(ReconstructionAttempt {
-            damaged,
-            stage: ReconstructionStage::Writing { task, blocks },
-            ..
-        }) = &self.attempt
-        else {
-            return;
-        };
+        let Some(ReconstructionAttempt { damaged, stage, .. }) = &self.attempt else { return };
+        let ReconstructionStage::Writing { task, blocks } = stage else { return };
         if *task != done {
             return;
         }
@@ -425,8 +415,6 @@ fn write(blocks: Patches, cx: &mut Context) -> Option<ReconstructionStage> {
     let blocks = blocks.into_iter().collect();
     let patch =
         BlockPatch::of_node(shelf.file(), name, shelf.generation(), shelf.base_hash(), blocks, now);
-    Some(ReconstructionStage::Writing {
-        task: cx.disk(DiskTaskPurpose::Reconstruct, DiskTask::Mend(patch)),
-        blocks: offsets,
-    })
+    let task = cx.disk(DiskTaskPurpose::Reconstruct, DiskTask::Mend(patch));
+    Some(ReconstructionStage::Writing { task, blocks: offsets })
 }

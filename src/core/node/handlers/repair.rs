@@ -38,7 +38,7 @@ use examine::DamageExaminationProgress;
 use serde::{Deserialize, Serialize};
 use task::{RepairTask, new_case};
 
-use crate::node::state::{Context, Event, RepairBlocker, local_file};
+use crate::node::state::{Context, local_file};
 use crate::types::NodeId;
 
 /// The handler that repairs this node's damaged blocks, and reads blocks for the repairs of other nodes.
@@ -66,46 +66,30 @@ impl BlockRepair {
             case.lost(peer);
         }
     }
-}
 
-/// Resumes everything that waits for a repair, whether the repair has succeeded or is impossible.
-fn after_repair(cx: &mut Context) {
-    cx.emit(Event::Repaired);
-}
-
-impl BlockRepair {
-    /// Begins a repair task with the block that is due first. Returns whether there is a task now.
-    fn begin_case(&mut self, cx: &mut Context) -> bool {
-        let first = cx.damage.first_due(cx.file.committed());
-        let Some(((generation, block), _)) = first.filter(|(_, due_us)| *due_us <= cx.now.mono_us)
-        else {
-            return false;
+    fn begin_case(&mut self, cx: &mut Context) {
+        let Some(((generation, block), due_us)) = cx.damage.first_due(cx.file.committed()) else {
+            return;
         };
-        match new_case(generation, BTreeSet::from([block]), cx) {
+        if due_us > cx.now.mono_us {
+            return;
+        }
+        let blocks = BTreeSet::from([block]);
+        match new_case(generation, blocks.clone(), cx) {
             Ok(case) => {
                 self.case = Some(case);
                 self.verify_own_blocks(cx);
             }
-            Err(why) => local_file::put_off(
-                generation,
-                &BTreeSet::from([block]),
-                RepairBlocker::Soon(why.to_string()),
-                cx,
-            ),
+            Err(why) => why.postpone(generation, &blocks, cx),
         }
-        self.case.is_some()
     }
-}
-
-impl BlockRepair {
-    // ---- progress ----
 
     pub(in crate::node) fn poll_repair(&mut self, cx: &mut Context) {
         local_file::note_suspect_blocks(cx);
         local_file::forget_gone(cx);
         self.poll_examination(cx);
-        if self.case.is_none() && !self.begin_case(cx) {
-            return;
+        if self.case.is_none() {
+            self.begin_case(cx);
         }
         self.poll_case(cx);
     }

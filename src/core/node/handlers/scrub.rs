@@ -27,15 +27,12 @@ pub(in crate::node) struct ScrubScheduler {
     running: Option<ScrubRun>,
     /// When the file was last verified, or when that was last tried.
     last: Option<Now>,
-    /// The last pass failed.
     failed: bool,
     /// An administrator waits for a pass: it begins now, at the rate of jobs instead of the rate of scrubs.
     asked: bool,
-    /// The damage that the last pass has found.
     found: Option<String>,
     /// The last pass has found a damaged block, with this error. The next pass begins when the block is repaired.
     waits: Option<String>,
-    /// The rates that were last sent to the shell.
     rates: Option<JobRateLimits>,
     /// This process has not verified the file up to this transaction.
     owed: Option<Seq>,
@@ -43,7 +40,6 @@ pub(in crate::node) struct ScrubScheduler {
     fatal: Option<String>,
 }
 
-/// A scrub pass in progress.
 #[derive(Serialize, Deserialize)]
 struct ScrubRun {
     job: u64,
@@ -87,9 +83,7 @@ impl ScrubScheduler {
         let waits = "blocks of the base were damaged at the start".to_string();
         ScrubScheduler { waits: Some(waits), ..ScrubScheduler::default() }
     }
-}
 
-impl ScrubScheduler {
     /// Notes that another file has become current. That file was verified when it was opened.
     pub(in crate::node) fn scrubbed(&mut self, cx: &mut Context) {
         cx.file.note_verified(cx.file.durable().seq, cx.now);
@@ -129,7 +123,9 @@ impl ScrubScheduler {
                 self.failed = false;
                 if generation == cx.file.generation() {
                     self.found = None;
-                    self.owed.take_if(|_| running.is_owed);
+                    if running.is_owed {
+                        self.owed = None;
+                    }
                     cx.file.note_verified(tip.seq, cx.now);
                 }
                 slog::info!(cx.log, "scrub: the file is undamaged"; "generation" => generation.0,
@@ -172,12 +168,12 @@ impl ScrubScheduler {
     /// The state of the scrub, for this node's report.
     pub(in crate::node) fn scrubbing(&self, cx: &Context) -> Scrubbing {
         let running = self.running.as_ref();
-        let waits = self.waits.as_ref().filter(|_| local_file::nobody_repairs(cx));
+        let unrepaired = if local_file::nobody_repairs(cx) { self.waits.as_ref() } else { None };
         Scrubbing {
             running: running.is_some() || self.asked || self.waits.is_some(),
             permille: running.map_or(0, |running| running.permille),
             until_seq: running.map_or(0, |running| running.until.seq.0),
-            found: waits.or(self.found.as_ref()).cloned().unwrap_or_default(),
+            found: unrepaired.or(self.found.as_ref()).cloned().unwrap_or_default(),
         }
     }
 
@@ -187,15 +183,13 @@ impl ScrubScheduler {
             Some(_) => None,
         }
     }
-}
 
-impl ScrubScheduler {
     pub(in crate::node) fn poll_scrub(&mut self, is_moving: bool, cx: &mut Context) {
         self.tell_rates(cx);
         let current = cx.file.generation();
         if let Some(running) = &self.running {
-            let outrun = self.asked && running.paced;
-            if running.generation == current && !outrun {
+            let is_superseded = self.asked && running.paced;
+            if running.generation == current && !is_superseded {
                 return;
             }
             jobs::cancel_job(running.job, cx);

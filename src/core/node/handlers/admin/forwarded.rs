@@ -27,13 +27,13 @@ impl ForwardedRequests {
     pub fn once(
         &mut self,
         term: u64,
-        asked: &Asked,
+        request_id: &Asked,
         carry_out: impl FnOnce() -> Option<Bytes>,
     ) -> Option<Bytes> {
         if self.term != term {
             *self = ForwardedRequests { term, ..ForwardedRequests::default() };
         }
-        let key = (asked.node, asked.boot, asked.number);
+        let key = (request_id.node, request_id.boot, request_id.number);
         match self.answers.get(&key) {
             Some(_) if mutant!(HeardTwice) => return carry_out(),
             Some(_) if mutant!(AnsweredOnce) => return None,
@@ -62,10 +62,10 @@ mod tests {
         for number in 0..HEARD_MAX as u64 {
             heard.once(1, &Asked { node: 3, boot: 1, number }, || None);
         }
-        let asked = Asked { node: 2, boot: 1, number: 1 };
+        let request_id = Asked { node: 2, boot: 1, number: 1 };
         let answer = |text: &'static str| Some(Bytes::from(text));
-        assert_eq!(heard.once(1, &asked, || answer("first")), answer("first"));
-        assert_eq!(heard.once(1, &asked, || answer("second")), answer("first"));
+        assert_eq!(heard.once(1, &request_id, || answer("first")), answer("first"));
+        assert_eq!(heard.once(1, &request_id, || answer("second")), answer("first"));
         assert_eq!(heard.answers.len(), HEARD_MAX);
     }
 }

@@ -24,7 +24,7 @@ use crate::types::{Epoch, NodeId};
 
 /// Carries out a request on the leader. None: a command was proposed, and the log will show the result.
 pub(super) fn answer_as_leader(
-    asked: Asked,
+    request_id: Asked,
     request: AdminRequest,
     seen: &Seen,
     own: &Beat,
@@ -42,16 +42,17 @@ pub(super) fn answer_as_leader(
         Some(Verb::Pack(pack)) => ask_pack(pack.verb(), asked_by, seen, own, cx),
         Some(Verb::Restore(restore)) => restore::ask(restore, asked_by, seen, own, cx),
         Some(Verb::Drain(drain)) => ask_drain(drain, asked_by, seen, own, cx),
-        verb => ask_other(verb, &asked, asked_by, seen, own, cx).map_err(Rejection::from),
+        verb => ask_other(verb, &request_id, asked_by, seen, own, cx).map_err(Rejection::from),
     };
     match decided {
         Ok(AdminRequestPlan::Already(done)) => Some(Ok(done)),
         Ok(AdminRequestPlan::For(kind)) => {
             let done = what_was_done(&kind, cx);
-            let refused =
-                consensus::propose_asked(asked, kind, cx).err().map(Rejection::soon).map(Err);
-            let early = mutant!(SaidBeforeDone);
-            refused.or_else(|| early.then_some(Ok(done)))
+            match consensus::propose_asked(request_id, kind, cx) {
+                Ok(()) if !mutant!(SaidBeforeDone) => None,
+                Ok(()) => Some(Ok(done)),
+                Err(why) => Some(Err(Rejection::soon(why))),
+            }
         }
         Err(why) => Some(Err(why)),
     }
@@ -60,7 +61,7 @@ pub(super) fn answer_as_leader(
 /// Plans the requests that need a Raft command, and whose refusals `ctl` never repeats.
 fn ask_other(
     verb: Option<Verb>,
-    asked: &Asked,
+    request_id: &Asked,
     asked_by: String,
     seen: &Seen,
     own: &Beat,
@@ -72,7 +73,7 @@ fn ask_other(
         }
         Some(Verb::SetPause(pause)) => ask_pause(&pause, asked_by, seen, cx),
         Some(Verb::NoteHook(hook)) => {
-            let ran = HookRan { node: asked.node, failed: hook.failed, text: hook.text, asked_by };
+            let ran = HookRan { node: request_id.node, failed: hook.failed, text: hook.text, asked_by };
             Ok(AdminRequestPlan::For(CommandKind::HookRan(ran)))
         }
         Some(Verb::SchedulePromote(promote)) => ask_schedule(promote, asked_by, seen, cx),
@@ -115,8 +116,7 @@ fn ask_promote(
     } else {
         promote.reason
     };
-    let asked = PromoteRequest { target, asked_by, why };
-    cx.emit(Event::PromoteAsked(asked, epoch));
+    cx.emit(Event::PromoteAsked(PromoteRequest { target, asked_by, why }, epoch));
     cx.decide_soon();
     Ok(format!("{} takes over as soon as it has nearly caught up", promote.node))
 }
@@ -150,12 +150,8 @@ fn ask_pack(
             preflight(&view).map_err(|why| Rejection::by_preflight(why, &view))?;
             let current = cx.control.generation().ok_or("there is no generation yet")?;
             let generation = current.number.next().0;
-            let after = seen.packs_changed;
-            Ok(AdminRequestPlan::For(CommandKind::PackStart(PackStart {
-                generation,
-                asked_by,
-                after,
-            })))
+            let start = PackStart { generation, asked_by, after: seen.packs_changed };
+            Ok(AdminRequestPlan::For(CommandKind::PackStart(start)))
         }
         PackVerb::Cancel => {
             if cx.control.cancellable().is_none() {
@@ -166,15 +162,10 @@ fn ask_pack(
                     again".into());
             }
             let current = cx.control.generation().ok_or("there is no generation yet")?;
-            let pack = seen.pack;
             let generation = current.number.next().0;
-            let why = "asked for".to_string();
-            Ok(AdminRequestPlan::For(CommandKind::PackCancel(PackCancel {
-                pack,
-                generation,
-                why,
-                asked_by,
-            })))
+            let cancel =
+                PackCancel { pack: seen.pack, generation, why: "asked for".into(), asked_by };
+            Ok(AdminRequestPlan::For(CommandKind::PackCancel(cancel)))
         }
     }
 }
@@ -187,12 +178,12 @@ fn ask_setting(
 ) -> Result<AdminRequestPlan, Refusal> {
     let ConfigSet { name, value } = set;
     let checked = settings::canonical(&name, &value)?;
-    let shown = checked.clone().unwrap_or_else(|| settings::DEFAULT.to_owned());
+    let value = checked.clone().unwrap_or_else(|| settings::DEFAULT.to_owned());
     if checked.as_deref() == cx.control.setting(&name) {
-        return Ok(AdminRequestPlan::Already(format!("{name} is {shown:?} already")));
+        return Ok(AdminRequestPlan::Already(format!("{name} is {value:?} already")));
     }
     let after = seen.setting_changed;
-    Ok(AdminRequestPlan::For(CommandKind::Setting(Setting { name, value: shown, asked_by, after })))
+    Ok(AdminRequestPlan::For(CommandKind::Setting(Setting { name, value, asked_by, after })))
 }
 
 /// The answer for the administrator who has requested this command.
@@ -223,15 +214,17 @@ pub(super) fn what_was_done(kind: &CommandKind, cx: &Context) -> String {
             .into(),
         CommandKind::Setting(Setting { name, value, .. }) => {
             let checked = settings::check(name, value).ok().flatten();
-            let shown = checked.as_deref().unwrap_or(settings::DEFAULT);
-            match Durability::from_name(shown).filter(|_| name == settings::DURABILITY) {
-                Some(durability) => format!("{name} is {shown:?}: {}", durability.permits()),
-                None if name == settings::ARCHIVE_RECIPIENT && checked.is_some() => format!(
-                    "{name} is {shown:?}. An existing archive gets a new full copy under this key. Its earlier states \
+            let value = checked.as_deref().unwrap_or(settings::DEFAULT);
+            match Durability::from_name(value) {
+                Some(durability) if name == settings::DURABILITY => {
+                    format!("{name} is {value:?}: {}", durability.permits())
+                }
+                _ if name == settings::ARCHIVE_RECIPIENT && checked.is_some() => format!(
+                    "{name} is {value:?}. An existing archive gets a new full copy under this key. Its earlier states \
                      are not encrypted again, so keep their key: `packmaster archive list` shows which key each range \
                      needs"
                 ),
-                None => format!("{name} is {shown:?}"),
+                _ => format!("{name} is {value:?}"),
             }
         }
         _ => "done".into(),

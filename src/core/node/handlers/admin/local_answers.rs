@@ -14,7 +14,6 @@ use crate::failover::health::PeerLiveness;
 use crate::node::state::members::{believes_to_be_alone, other_disk, waiting_elsewhere};
 use crate::node::state::{Context, time};
 
-/// Answers requests that every node can answer.
 pub(super) fn answer_here(request: &AdminRequest, own: &Beat, cx: &Context) -> Option<AdminReply> {
     match request.verb.as_ref() {
         Some(Verb::Status(_)) => {
@@ -31,8 +30,7 @@ pub(super) fn answer_here(request: &AdminRequest, own: &Beat, cx: &Context) -> O
             Some(data_reply(request.id, &config::show(cluster, &cx.control.message(), keep)))
         }
         Some(Verb::Generations(_)) => {
-            let told = generations::generations(&cluster_view(own, cx));
-            Some(data_reply(request.id, &told))
+            Some(data_reply(request.id, &generations::generations(&cluster_view(own, cx))))
         }
         Some(_) => None,
         None => Some(refusal(
@@ -56,21 +54,19 @@ fn cluster_view(own: &Beat, cx: &Context) -> ClusterView {
         now_wall_us: cx.now.wall_us,
         ..ClusterView::default()
     };
+    let health = cx.peers.health();
     for id in cx.control.members().map(|member| member.id).filter(|id| *id != me) {
-        if let Some((beat, at)) = cx.peers.health().peer(id).and_then(|peer| peer.beat.as_ref()) {
+        let peer = health.peer(id);
+        if let Some((beat, at)) = peer.and_then(|peer| peer.beat.as_ref()) {
             heard.insert(id, LastBeat { beat: beat.clone(), age_ms: cx.now.since_ms(*at) });
         }
-        if cx.peers.health().peer_status(id, cx.setup.timing.silence_ms, cx.now)
-            == PeerLiveness::Refused
-        {
+        if health.peer_status(id, view.silence_ms, cx.now) == PeerLiveness::Refused {
             view.refused.insert(id);
         }
-        if cx.peers.health().peer(id).is_some_and(|peer| !peer.unreachable) {
+        if peer.is_some_and(|peer| !peer.unreachable) {
             view.accepting.insert(id);
         }
-        if let Some(former) =
-            cx.peers.health().peer(id).and_then(|peer| peer.former_certificate.clone())
-        {
+        if let Some(former) = peer.and_then(|peer| peer.former_certificate.clone()) {
             view.former_certificates.insert(id, former);
         }
         if believes_to_be_alone(id, cx) {
@@ -82,11 +78,9 @@ fn cluster_view(own: &Beat, cx: &Context) -> ClusterView {
             view.other_authorities.insert(id);
         }
     }
-    let with_other_disks = cx
-        .control
-        .members()
-        .filter_map(|member| Some((member.id, other_disk(member.id, cx)?.can_replace)));
-    view.other_disks = with_other_disks.collect();
+    let with_other_disk = |id| Some((id, other_disk(id, cx)?.can_replace));
+    view.other_disks =
+        cx.control.members().filter_map(|member| with_other_disk(member.id)).collect();
     let is_strange = |known: &PeerView| {
         known.node == me.0
             && !known.disk_uuid.is_empty()
@@ -94,11 +88,8 @@ fn cluster_view(own: &Beat, cx: &Context) -> ClusterView {
     };
     let mut led = heard.values().filter(|last| last.beat.raft_leader != 0);
     view.own_disk_is_strange = led.any(|last| last.beat.views.iter().any(is_strange));
-    let asking = cx
-        .members
-        .newcomers()
-        .values()
-        .filter(|newcomer| cx.now.since_ms(newcomer.1) < NEWCOMER_MS);
+    let newcomers = cx.members.newcomers().values();
+    let asking = newcomers.filter(|(_, heard)| cx.now.since_ms(*heard) < NEWCOMER_MS);
     view.newcomers = asking.map(|(member, _)| member.clone()).collect();
     let moved = waiting_elsewhere(cx).filter(|(_, moved)| !moved.certified);
     view.moved = moved.map(|(member, moved)| (member.id, moved.peer.clone())).collect();

@@ -70,15 +70,9 @@ pub(super) fn ask_drain(
     if drained {
         may_drain(&consensus::view(own, cx), node).map_err(Rejection::by_election)?;
     }
-    let reason = drain.reason;
     let after = seen.pause_changed;
-    Ok(AdminRequestPlan::For(Kind::NodeDrain(NodeDrain {
-        node: node.0,
-        drained,
-        asked_by,
-        reason,
-        after,
-    })))
+    let command = NodeDrain { node: node.0, drained, asked_by, reason: drain.reason, after };
+    Ok(AdminRequestPlan::For(Kind::NodeDrain(command)))
 }
 
 pub(super) fn ask_schedule(
@@ -99,11 +93,8 @@ pub(super) fn ask_schedule(
     if at_wall_us != 0 && cx.now.wall_us.saturating_sub(at_wall_us) > PASSED_US_MAX {
         let at = clock_time(at_wall_us);
         let now = clock_time(cx.now.wall_us);
-        return Err(format!(
-            "{at} has passed: it is {now} on {}. Give a later time",
-            cx.setup.me.name
-        )
-        .into());
+        let name = &cx.setup.me.name;
+        return Err(format!("{at} has passed: it is {now} on {name}. Give a later time").into());
     }
     let target = if cancel { 0 } else { id };
     let after = seen.pause_changed;

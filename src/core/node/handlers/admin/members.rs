@@ -29,22 +29,8 @@ pub(super) fn ask_replace_disk(
     let member = member_named(&replace.node, cx)?;
     let name = &member.name;
     let id = member.id;
-    let (Some(was), Some(disk)) = (member.disk_uuid, members::other_disk(id, cx)) else {
-        // A new process accepts connections before its first heartbeat has shown its disk.
-        let runs =
-            peers::is_heard(id, cx) && cx.peers.health().beat(id).is_some() || id == cx.setup.id;
-        let now = if runs { "runs on the disk that the cluster knows" } else { "does not answer" };
-        let why = format!(
-            "no new disk of {name} is waiting to be admitted: {name} {now}. To replace its disk, start {name} with an \
-             empty data directory, and repeat this command"
-        );
-        return Err(if runs {
-            why.into()
-        } else if seen.other_disk.is_empty() {
-            Rejection::until_it_runs(why)
-        } else {
-            Rejection::soon(why) // the node that was asked already hears from the new disk
-        });
+    let Some((was, disk)) = member.disk_uuid.zip(members::other_disk(id, cx)) else {
+        return Err(no_new_disk_rejection(member, seen, cx));
     };
     if !disk.can_replace {
         return Err(Rejection::soon(format!(
@@ -76,22 +62,33 @@ pub(super) fn ask_replace_disk(
     }
     let was = was.to_vec().into();
     let disk_uuid = disk.uuid.to_vec().into();
-    let node = id.0;
     let reason = replace.reason.clone();
-    let replaced = DiskReplaced { node, was, disk_uuid, asked_by, reason };
-    let kind = CommandKind::DiskReplaced(replaced);
-    if replace.dry_run {
-        try_change(
-            kind,
-            format!(
-                "{name}'s new disk would be admitted, and fetch all data from the others. The old disk could not come \
-                 back without this command"
-            ),
-            seen,
-            cx,
-        )
+    let kind =
+        CommandKind::DiskReplaced(DiskReplaced { node: id.0, was, disk_uuid, asked_by, reason });
+    let effect = format!(
+        "{name}'s new disk would be admitted, and fetch all data from the others. The old disk could not come back \
+         without this command"
+    );
+    plan_or_dry_run(kind, replace.dry_run, effect, seen, cx)
+}
+
+fn no_new_disk_rejection(member: &Member, seen: &Seen, cx: &Context) -> Rejection {
+    let Member { id, name, .. } = member;
+    // A new process accepts connections before its first heartbeat has shown its disk.
+    let is_running =
+        peers::is_heard(*id, cx) && cx.peers.health().beat(*id).is_some() || *id == cx.setup.id;
+    let now =
+        if is_running { "runs on the disk that the cluster knows" } else { "does not answer" };
+    let why = format!(
+        "no new disk of {name} is waiting to be admitted: {name} {now}. To replace its disk, start {name} with an \
+         empty data directory, and repeat this command"
+    );
+    if is_running {
+        why.into()
+    } else if seen.other_disk.is_empty() {
+        Rejection::until_it_runs(why)
     } else {
-        Ok(AdminRequestPlan::For(kind))
+        Rejection::soon(why) // the node that was asked already hears from the new disk
     }
 }
 
@@ -107,8 +104,7 @@ pub(super) fn ask_accept_loss(
     let name = &promote.node;
     let id = member_named(&promote.node, cx)?.id;
     let view = consensus::view(own, cx);
-    let sound =
-        |id: NodeId| view.beat(id).filter(|beat| view.is_alive(id) && beat.quarantined.is_none());
+    let sound = |id: NodeId| view.live_heartbeat(id).filter(|beat| beat.quarantined.is_none());
     if let Some(voter) = cx.control.voters().into_iter().find(|id| sound(*id).is_some()) {
         let voter = cx.control.name_of(voter);
         return Err(format!(
@@ -140,14 +136,9 @@ pub(super) fn ask_accept_loss(
             better.name, better.peer
         ).into());
     }
-    let may_run = |id: &NodeId| {
-        let status = cx.peers.health().peer_status(*id, cx.setup.timing.silence_ms, cx.now);
-        *id != cx.setup.id
-            && matches!(status, PeerLiveness::Silent { .. })
-            && members::other_disk(*id, cx).is_none()
-    };
-    if let Some(silent) =
-        cx.control.voters().into_iter().find(may_run).filter(|_| !promote.force && !promote.dry_run)
+    if !promote.force
+        && !promote.dry_run
+        && let Some(silent) = voter_that_may_still_run(cx)
     {
         return Err(format!(
             "{} is silent, so it may just be cut off or suspended, and would continue to acknowledge commits. Make \
@@ -157,13 +148,8 @@ pub(super) fn ask_accept_loss(
     }
     let after = seen.members_changed;
     let reason = promote.reason.clone();
-    let kind = CommandKind::LossAccepted(LossAccepted {
-        node: id.0,
-        boot: beat.boot,
-        after,
-        asked_by,
-        reason,
-    });
+    let accepted = LossAccepted { node: id.0, boot: beat.boot, after, asked_by, reason };
+    let kind = CommandKind::LossAccepted(accepted);
     if !promote.dry_run {
         return Ok(AdminRequestPlan::For(kind));
     }
@@ -176,6 +162,13 @@ pub(super) fn ask_accept_loss(
     try_out(kind, what, cx)
 }
 
+fn voter_that_may_still_run(cx: &Context) -> Option<NodeId> {
+    cx.control.voters().into_iter().filter(|id| *id != cx.setup.id).find(|id| {
+        let status = cx.peers.health().peer_status(*id, cx.setup.timing.silence_ms, cx.now);
+        matches!(status, PeerLiveness::Silent { .. }) && members::other_disk(*id, cx).is_none()
+    })
+}
+
 pub(super) fn ask_add_member(
     add: &AddMember,
     asked_by: String,
@@ -186,35 +179,26 @@ pub(super) fn ask_add_member(
     if cx.control.member_by_name(name).is_some() {
         return Ok(AdminRequestPlan::Already(format!("{name} is a member already")));
     }
-    let asks = |(member, heard): &&(MemberMessage, Now)| {
+    let is_asking = |(member, heard): &&(MemberMessage, Now)| {
         member.name == *name && cx.now.since_ms(*heard) < NEWCOMER_MS
     };
-    let Some((member, _)) = cx.members.newcomers().values().find(asks) else {
+    let Some((member, _)) = cx.members.newcomers().values().find(is_asking) else {
         return Err(Rejection::until_it_runs(format!(
             "no node named {name:?} is asking to join. Put the peer address of a member into `join` in the new node's \
              configuration, and start that node with an empty data directory. Then repeat this command"
         )));
     };
     if !add.peer.is_empty() && add.peer != member.peer {
-        return Err(format!(
-            "{name} reports the peer address {}, and not {}",
-            member.peer, add.peer
-        )
-        .into());
+        let peer = &member.peer;
+        return Err(format!("{name} reports the peer address {peer}, and not {}", add.peer).into());
     }
     let role = if add.role.is_empty() { &member.role } else { &add.role };
     let id = if member.id < PROVISIONAL_ID_MIN { member.id } else { cx.control.last_node().0 + 1 };
-    let member = MemberMessage { id, role: role.into(), ..member.clone() };
-    let after = seen.members_changed;
-    let peer = member.peer.clone();
-    let member = Some(member);
-    let reason = add.reason.clone();
-    let kind = CommandKind::MemberAdded(MemberAdded { member, asked_by, after, reason });
-    if add.dry_run {
-        try_change(kind, format!("{name} at {peer} would join as a {role}"), seen, cx)
-    } else {
-        Ok(AdminRequestPlan::For(kind))
-    }
+    let effect = format!("{name} at {} would join as a {role}", member.peer);
+    let member = Some(MemberMessage { id, role: role.into(), ..member.clone() });
+    let added =
+        MemberAdded { member, asked_by, after: seen.members_changed, reason: add.reason.clone() };
+    plan_or_dry_run(CommandKind::MemberAdded(added), add.dry_run, effect, seen, cx)
 }
 
 pub(super) fn ask_remove_member(
@@ -234,15 +218,10 @@ pub(super) fn ask_remove_member(
     if !remove.dry_run && !is_given_up {
         keeps_ca_key(id, name, cx)?;
     }
-    let node = id.0;
-    let after = seen.members_changed;
     let reason = remove.reason.clone();
-    let kind = CommandKind::MemberLeaves(MemberLeaves { node, asked_by, after, reason });
-    if remove.dry_run {
-        try_change(kind, format!("{name} would leave the cluster, and then stop"), seen, cx)
-    } else {
-        Ok(AdminRequestPlan::For(kind))
-    }
+    let leaves = MemberLeaves { node: id.0, asked_by, after: seen.members_changed, reason };
+    let effect = format!("{name} would leave the cluster, and then stop");
+    plan_or_dry_run(CommandKind::MemberLeaves(leaves), remove.dry_run, effect, seen, cx)
 }
 
 /// Refuses to remove the last member with the CA key. The node that was asked has normally passed the key on
@@ -292,8 +271,9 @@ pub(super) fn ask_set_member(
     let is_away = |member: &&Member| {
         member.id != cx.setup.id && member.id != id && !peers::is_heard(member.id, cx)
     };
-    if let Some(away) =
-        cx.control.members().find(is_away).filter(|_| change.name.is_some() && !set.force)
+    if change.name.is_some()
+        && !set.force
+        && let Some(away) = cx.control.members().find(is_away)
     {
         return Err(format!(
             "{} does not answer. With TLS, it would refuse a certificate with the new name until it learns of the \
@@ -311,26 +291,19 @@ pub(super) fn ask_set_member(
         )
         .into());
     }
-    let node = id.0;
     let after = seen.members_changed;
     let reason = set.reason.clone();
-    let set_to = MemberSet { node, asked_by, after, reason, change: Some(change) };
-    let kind = CommandKind::MemberSet(set_to);
-    if set.dry_run {
-        try_change(kind, format!("{name} would be changed: {changes}"), seen, cx)
-    } else {
-        Ok(AdminRequestPlan::For(kind))
-    }
+    let command = MemberSet { node: id.0, asked_by, after, reason, change: Some(change) };
+    let effect = format!("{name} would be changed: {changes}");
+    plan_or_dry_run(CommandKind::MemberSet(command), set.dry_run, effect, seen, cx)
 }
 
 /// Refuses if, without this voter, the cluster would tolerate no failure at all, and would be worse off than now.
 fn survives_without(id: NodeId, name: &str, own: &Beat, cx: &Context) -> Result<(), Rejection> {
     let view = consensus::view(own, cx);
-    let in_step = |id: &NodeId| {
-        view.is_alive(*id) && view.beat(*id).is_some_and(|beat| beat.in_step || beat.open)
-    };
-    let votes =
-        |id: &NodeId| view.is_alive(*id) && view.beat(*id).is_some_and(|beat| beat.takes_part);
+    let in_step =
+        |id: &NodeId| view.live_heartbeat(*id).is_some_and(|beat| beat.in_step || beat.open);
+    let votes = |id: &NodeId| view.live_heartbeat(*id).is_some_and(|beat| beat.takes_part);
     let state = &cx.control;
     // Earlier requested changes count as complete, so that two changes cannot each rely on the other's member.
     let stays = |id: &NodeId| {
@@ -358,7 +331,7 @@ fn survives_without(id: NodeId, name: &str, own: &Beat, cx: &Context) -> Result<
     let then = survives(Some(id), works);
     // `Some(n)`: the cluster survives n failures. None: it takes no commits even without a failure.
     if then < now && then < Some(1) {
-        let told = |failures: Option<usize>| match failures {
+        let describe = |failures: Option<usize>| match failures {
             None => "would take no commits".to_owned(),
             Some(0) => "survives no failure".to_owned(),
             Some(1) => "survives one failure".to_owned(),
@@ -366,8 +339,8 @@ fn survives_without(id: NodeId, name: &str, own: &Beat, cx: &Context) -> Result<
         };
         let why = format!(
             "{when} the cluster {}; without {name} it {}. Add another node first, or use --force --reason TEXT",
-            told(now),
-            told(then)
+            describe(now),
+            describe(then)
         );
         return Err(if is_changing(own, cx) { Rejection::soon(why) } else { why.into() });
     }
@@ -384,26 +357,29 @@ fn is_changing(own: &Beat, cx: &Context) -> bool {
         let counts = beat.takes_part && state.raft_voters().contains(&member.id);
         member.role == Role::Learner || (counts && (has_data || member.role == Role::Witness))
     };
-    let mut answering = state.members().filter(|member| view.is_alive(member.id));
-    !state.is_open()
-        || answering
-            .any(|member| view.beat(member.id).is_some_and(|beat| !has_its_role(member, beat)))
+    let lacks_role = |member: &Member| {
+        view.live_heartbeat(member.id).is_some_and(|beat| !has_its_role(member, beat))
+    };
+    !state.is_open() || state.members().any(lacks_role)
 }
 
-/// Answers the dry run of a change of the members.
-fn try_change(
+/// Plans a change of the members. A dry run only checks the command, and answers with `effect`.
+fn plan_or_dry_run(
     kind: CommandKind,
-    what: String,
+    is_dry_run: bool,
+    effect: String,
     seen: &Seen,
     cx: &Context,
 ) -> Result<AdminRequestPlan, Rejection> {
-    try_out(kind, what, cx).map_err(|why| Rejection::by_state(why, seen, cx))
+    if !is_dry_run {
+        return Ok(AdminRequestPlan::For(kind));
+    }
+    try_out(kind, effect, cx).map_err(|why| Rejection::by_state(why, seen, cx))
 }
 
 const CAN_BE_SET: &str = "use --name, --role, --priority, --may-be-master, --peer, --durus or --http (`packmaster ctl \
     member set --help`)";
 
-/// The answer for the administrator who has changed a member.
 pub(super) fn what_was_set(set: &MemberSet) -> String {
     if let Some(name) = set.change.as_ref().and_then(|change| change.name.as_deref()) {
         return format!(

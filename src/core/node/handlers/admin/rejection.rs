@@ -72,13 +72,13 @@ pub(super) fn answer(request: &AdminRequest, done: Result<String, Rejection>) ->
         )
     );
     let try_again = match &done {
-        Err(declined) if changes_members => declined.try_again,
+        Err(rejection) if changes_members => rejection.try_again,
         _ => TryAgain::NotStated,
     };
-    let code = done.as_ref().err().map_or(RefusalCode::NoCode, |declined| declined.code);
+    let code = done.as_ref().err().map_or(RefusalCode::NoCode, |rejection| rejection.code);
     AdminReply {
         try_again: try_again.into(),
         refusal_code: code.into(),
-        ..reply(request.id, done.map_err(|declined| declined.why))
+        ..reply(request.id, done.map_err(|rejection| rejection.why))
     }
 }

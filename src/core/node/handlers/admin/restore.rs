@@ -39,9 +39,7 @@ pub(super) fn ask(
     if !restore.dry_run {
         return Ok(AdminRequestPlan::For(kind));
     }
-    consensus::check_level(
-        &control::command(cx.control.epoch(), 0, cx.setup.id, kind.clone()),
-        cx,
-    )?;
+    let command = control::command(cx.control.epoch(), 0, cx.setup.id, kind.clone());
+    consensus::check_level(&command, cx)?;
     Ok(try_out(kind, format!("the restore would create generation {generation}"), cx)?)
 }

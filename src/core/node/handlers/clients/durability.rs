@@ -12,8 +12,6 @@ use crate::node::state::{Action, Context};
 use crate::types::Seq;
 
 impl DurusClientHandler {
-    // ---- the end of a mastership ----
-
     /// Holds the clients if they were shown more than is committed, until that is committed or cut off.
     pub fn hold_if_ahead(&mut self, cx: &mut Context) {
         let ahead = cx.file.shelf().indexed() > cx.file.committed();
@@ -24,11 +22,6 @@ impl DurusClientHandler {
             self.held = true;
             self.serving = false;
         }
-    }
-
-    /// Records that this process serves clients. Returns true only for the first call.
-    pub fn serves_first(&mut self) -> bool {
-        !std::mem::replace(&mut self.has_served, true)
     }
 
     /// Whether clients wait because they were shown transactions that may be lost.
@@ -52,31 +45,27 @@ impl DurusClientHandler {
     /// Disconnects held clients that were shown more than `point`, after the file was cut back to it or replaced by one
     /// that shows `applied`. This node serves clients again when everything that its file shows is committed.
     pub fn drop_shown(&mut self, point: Seq, applied: Seq, cx: &mut Context) {
-        let shown = self.sessions.newest_visible_seq();
+        let visible = self.sessions.newest_visible_seq();
         cx.acknowledged.on_cut(point);
-        if mutant!(LostStillServed) && point < shown {
+        if mutant!(LostStillServed) && point < visible {
             return self.sessions.jumped(applied);
         }
-        if !self.held || point >= shown {
+        if !self.held || point >= visible {
             return;
         }
         slog::error!(cx.log, "transactions that were acknowledged here are lost: mastership moved before a majority \
             had them, as durability local permits; this node's clients are disconnected";
-                "after" => point.0, "shown" => shown.0);
+                "after" => point.0, "shown" => visible.0);
         self.held = false;
-        let mut actions = Vec::new();
         let reason = CloseReason::Lost { after: point };
-        self.sessions.end_all(&reason, &mut actions);
-        self.on_session_actions(actions, cx);
+        self.call_sessions(cx, |sessions, _, actions| sessions.end_all(&reason, actions));
         cx.heartbeat_soon();
     }
-}
 
-impl DurusClientHandler {
     /// Lets the held clients continue if everything that they were shown is committed.
     pub fn continue_if_committed(&mut self, cx: &mut Context) {
-        let shows_more = cx.file.committed() < cx.file.shelf().indexed();
-        if shows_more && !mutant!(HeldGoOnEarly) {
+        let shows_uncommitted = cx.file.committed() < cx.file.shelf().indexed();
+        if shows_uncommitted && !mutant!(HeldGoOnEarly) {
             return;
         }
         self.held = false;

@@ -22,7 +22,6 @@ pub struct DurusClientHandler {
     /// Whether this node serves clients. It starts once everything that its file shows is known to be committed; until
     /// then clients wait in `startup_queue`.
     serving: bool,
-    /// This process has served clients before.
     has_served: bool,
     /// This node's mastership has ended, and its clients were shown more than is committed. They wait until those
     /// transactions are committed or cut off.
@@ -34,10 +33,10 @@ pub struct DurusClientHandler {
 
 impl DurusClientHandler {
     pub fn new(setup: &Setup, shelf: &Shelf) -> DurusClientHandler {
-        let shown = shelf.indexed();
+        let visible = shelf.indexed();
         let generation = shelf.generation();
         DurusClientHandler {
-            sessions: Sessions::new(setup.limits.clone(), setup.boot, shown, generation),
+            sessions: Sessions::new(setup.limits.clone(), setup.boot, visible, generation),
             serving: false,
             has_served: false,
             held: false,
@@ -46,18 +45,14 @@ impl DurusClientHandler {
             counting: None,
         }
     }
-}
 
-impl DurusClientHandler {
     /// Makes transactions up to `visible` visible, and informs the sessions. Proxies may still read as of `kept`.
     pub fn show(&mut self, visible: Seq, kept: Option<Seq>, cx: &mut Context) {
-        let all = mutant!(VisibleBeforeCommit);
-        let visible = if all { cx.file.tip().seq } else { visible };
+        let visible = if !mutant!(VisibleBeforeCommit) { visible } else { cx.file.tip().seq };
         cx.file.shelf_mut().keep_before(self.sessions.reads_before().into_iter().chain(kept).min());
         let applied = cx.file.shelf_mut().index_to(visible);
         if !self.serving && !self.is_holding() {
-            self.serve_queued(cx);
-            return;
+            return self.serve_queued(cx);
         }
         if applied.is_empty() && !self.is_holding() {
             return;
@@ -74,8 +69,7 @@ impl DurusClientHandler {
 
     /// Updates the sessions after the current file was cut back to `seq`.
     pub fn on_cut(&mut self, seq: Seq, cx: &mut Context) {
-        let applied = cx.file.shelf().indexed();
-        self.drop_shown(seq, applied, cx);
+        self.drop_shown(seq, cx.file.shelf().indexed(), cx);
     }
 
     /// Tells the sessions that `generation` is current now, and that its pack has removed the objects in `removed`.
@@ -86,11 +80,10 @@ impl DurusClientHandler {
         cx: &mut Context,
     ) {
         if self.serving || self.is_holding() {
-            let untold = mutant!(PackNotTold);
-            let removed = if untold { RoaringTreemap::new() } else { removed };
-            let mut actions = Vec::new();
-            self.sessions.removed(generation, &removed, &mut actions);
-            self.on_session_actions(actions, cx);
+            let removed = if !mutant!(PackNotTold) { removed } else { RoaringTreemap::new() };
+            self.call_sessions(cx, |sessions, _, actions| {
+                sessions.removed(generation, &removed, actions)
+            });
         }
     }
 
@@ -100,9 +93,9 @@ impl DurusClientHandler {
             self.sessions.jumped(self.sessions.newest_visible_seq());
         }
         if cx.control.has_reused_oids_since(from) {
-            let mut actions = Vec::new();
-            self.sessions.close_all(&CloseReason::Restored, &mut actions);
-            self.on_session_actions(actions, cx);
+            self.call_sessions(cx, |sessions, _, actions| {
+                sessions.close_all(&CloseReason::Restored, actions)
+            });
         }
     }
 
@@ -121,7 +114,6 @@ impl DurusClientHandler {
         self.serving
     }
 
-    /// The number of sessions.
     pub fn count(&self) -> usize {
         self.sessions.len()
     }

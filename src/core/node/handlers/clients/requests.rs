@@ -85,23 +85,30 @@ fn turn_away(input: Input, cx: &mut Context) {
 }
 
 impl DurusClientHandler {
-    /// Calls a session function with this node's state as its view.
+    /// Calls a session function, and carries out its actions.
+    pub(super) fn call_sessions(
+        &mut self,
+        cx: &mut Context,
+        call: impl FnOnce(&mut durus::Sessions, Now, &mut Vec<SessionAction>),
+    ) {
+        let mut actions = Vec::new();
+        call(&mut self.sessions, cx.now, &mut actions);
+        self.on_session_actions(actions, cx);
+    }
+
+    /// Like `call_sessions`, for a function that reads this node's committed state.
     fn with_view(
         &mut self,
         cx: &mut Context,
         call: impl FnOnce(&mut durus::Sessions, Now, &ShelfView<'_>, &mut Vec<SessionAction>),
     ) {
-        let shelf = cx.file.shelf();
-        let checker = cx.file.checker();
-        let applied = shelf.indexed();
-        let acknowledged = cx.acknowledged.upto();
         let view = ShelfView {
-            shelf,
+            shelf: cx.file.shelf(),
             damage: &cx.damage,
-            checker,
+            checker: cx.file.checker(),
             control: &cx.control,
-            applied,
-            acknowledged,
+            applied: cx.file.shelf().indexed(),
+            acknowledged: cx.acknowledged.upto(),
         };
         let mut actions = Vec::new();
         call(&mut self.sessions, cx.now, &view, &mut actions);
@@ -129,22 +136,12 @@ impl DurusClientHandler {
         self.on_session_actions(actions, cx);
     }
 
-    fn on_client_drained(&mut self, conn: ConnId, cx: &mut Context) {
-        let mut actions = Vec::new();
-        self.sessions.drained(conn, cx.now, &mut actions);
-        self.on_session_actions(actions, cx);
-    }
-
     fn on_client_finished(&mut self, conn: ConnId, cx: &mut Context) {
-        let mut actions = Vec::new();
-        self.sessions.finished(conn, &mut actions);
-        self.on_session_actions(actions, cx);
+        self.call_sessions(cx, |sessions, _, actions| sessions.finished(conn, actions));
     }
 
     pub fn on_client_closed(&mut self, conn: ConnId, cx: &mut Context) {
-        let mut actions = Vec::new();
-        self.sessions.closed(conn, &mut actions);
-        self.on_session_actions(actions, cx);
+        self.call_sessions(cx, |sessions, _, actions| sessions.closed(conn, actions));
     }
 
     /// Carries out the sessions' actions: output goes to the shell, and requests go to the list of open requests.
@@ -169,7 +166,6 @@ impl DurusClientHandler {
         }
     }
 
-    /// The elected master, if this node follows its epoch.
     fn master_to_ask(&self, cx: &Context) -> Option<(Epoch, NodeId)> {
         // The requests of held clients refer to a state that may be lost.
         if self.is_holding() && !mutant!(HeldStillAsks) {
@@ -205,15 +201,13 @@ impl DurusClientHandler {
         reply: pb::RegisterReply,
         cx: &mut Context,
     ) -> HandlerResult {
-        let current = Some(Epoch(reply.epoch)) == self.master_to_ask(cx).map(|(epoch, _)| epoch);
-        if reply.boot != cx.setup.boot.0 || !current {
+        let is_current = Some(Epoch(reply.epoch)) == self.master_to_ask(cx).map(|(epoch, _)| epoch);
+        if reply.boot != cx.setup.boot.0 || !is_current {
             return Ok(());
         }
         self.requests.on_registered(Epoch(reply.epoch));
-        let mut actions = Vec::new();
         let revoked: Vec<_> = reply.revoked.into_iter().map(wire::pool).collect();
-        self.sessions.revoke(&revoked, &mut actions);
-        self.on_session_actions(actions, cx);
+        self.call_sessions(cx, |sessions, _, actions| sessions.revoke(&revoked, actions));
         Ok(())
     }
 
@@ -227,9 +221,11 @@ impl DurusClientHandler {
     /// Sends the requests that this master has not received yet, or has not answered for too long.
     pub fn send_open(&mut self, epoch: Epoch, master: NodeId, cx: &mut Context) {
         // If an earlier master has left a commit in the history, it is found there and need not be sent again.
-        let earlier = cx.file.applied_epoch() >= epoch || mutant!(CarriedSentAgain);
+        let has_epoch_start = cx.file.applied_epoch() >= epoch || mutant!(CarriedSentAgain);
         let again_max = cx.setup.sent_again_bytes_max;
-        for (id, ask) in self.requests.take_due(epoch, earlier, again_max, &self.sessions, cx.now) {
+        for (id, ask) in
+            self.requests.take_due(epoch, has_epoch_start, again_max, &self.sessions, cx.now)
+        {
             let request = RequestEnvelope { epoch, boot: cx.setup.boot, incarnation: 0, id, ask };
             voter::ask_master(master, request, cx);
         }
@@ -250,7 +246,6 @@ impl DurusClientHandler {
             return turn_away(input, cx);
         }
         if !self.serving {
-            let now = cx.now;
             let before = cx.out.len();
             match input {
                 Input::ClientClosed { conn } if self.is_holding() => {
@@ -272,16 +267,15 @@ impl DurusClientHandler {
                 }
                 _ => 0,
             };
-            let Context { setup, out, .. } = cx;
-            self.startup_queue.put(input, awaited, &setup.limits, now, out);
-            self.leave_held(before, cx);
-            return;
+            self.startup_queue.put(input, awaited, &cx.setup.limits, cx.now, &mut cx.out);
+            return self.leave_held(before, cx);
         }
         match input {
             Input::ClientOpened { .. } if cx.voter.quarantined().is_some() => turn_away(input, cx),
             Input::ClientOpened { conn, access } => self.on_client_opened(conn, access, cx),
             Input::ClientData { conn, bytes } => self.on_client_data(conn, bytes, cx),
-            Input::ClientDrained { conn } => self.on_client_drained(conn, cx),
+            Input::ClientDrained { conn } => self
+                .call_sessions(cx, |sessions, now, actions| sessions.drained(conn, now, actions)),
             Input::ClientFinished { conn } => self.on_client_finished(conn, cx),
             Input::ClientClosed { conn } => self.on_client_closed(conn, cx),
             _ => unreachable!("only inputs from clients come here"),
@@ -291,23 +285,23 @@ impl DurusClientHandler {
     /// Begins to serve clients if everything in the file is known to be committed. After a start the file may show
     /// transactions that will be cut off.
     pub fn serve_queued(&mut self, cx: &mut Context) {
-        let shows_more = cx.file.committed() < cx.file.shelf().indexed();
-        if shows_more && !mutant!(ServedTooEarly) {
+        let shows_uncommitted = cx.file.committed() < cx.file.shelf().indexed();
+        if shows_uncommitted && !mutant!(ServedTooEarly) {
             return;
         }
         self.serving = true;
-        let shown = cx.file.shelf().indexed();
+        let visible = cx.file.shelf().indexed();
         let generation = cx.file.generation();
-        if self.serves_first() {
+        if !self.has_served {
+            self.has_served = true;
             let limits = cx.setup.limits.clone();
-            let boot = cx.setup.boot;
-            self.sessions = durus::Sessions::new(limits, boot, shown, generation)
+            self.sessions = durus::Sessions::new(limits, cx.setup.boot, visible, generation)
                 .telling(cx.setup.invalidations_at_once)
                 .with_large_from(cx.setup.large_commit_bytes);
             // The new sessions begin again with the first request number, which an open request could have.
             assert!(self.requests.is_empty(), "there are requests without a session");
         } else {
-            self.sessions.begin_again(shown, generation);
+            self.sessions.begin_again(visible, generation);
         }
         // The master must learn which generation this node's clients know.
         self.requests.register_again();
@@ -365,8 +359,7 @@ impl DurusClientHandler {
         self.turn_away_queued(cx);
         self.poll_top(cx);
         let before = cx.out.len();
-        let Context { setup, now, out, .. } = cx;
-        self.startup_queue.tick(&setup.limits, *now, out);
+        self.startup_queue.tick(&cx.setup.limits, cx.now, &mut cx.out);
         self.leave_held(before, cx);
         let mut actions = Vec::new();
         self.sessions.tick(cx.now, &mut actions);
@@ -383,9 +376,7 @@ impl DurusClientHandler {
         let Some((epoch, master)) = self.master_to_ask(cx) else { return };
         if !self.requests.is_registered(epoch) {
             self.send_register(epoch, master, cx);
-            return;
-        }
-        if self.requests.has_due(cx.now) {
+        } else if self.requests.has_due(cx.now) {
             self.send_open(epoch, master, cx);
         }
     }

@@ -16,7 +16,6 @@ pub struct StartupQueue {
     inputs: VecDeque<(Now, Input)>,
     /// For each client that has sent something: since when it waits, and how many bytes it has sent.
     asked: BTreeMap<ConnId, (Now, u64)>,
-    /// Bytes that all clients have sent.
     bytes: u64,
 }
 
@@ -56,7 +55,9 @@ impl StartupQueue {
             self.close(conn, &reason, out);
         }
         let most = self.asked.iter().map(|(conn, (_, sent))| (*sent, *conn)).max();
-        if let Some((sent, conn)) = most.filter(|_| self.bytes > limits.clients_bytes_max) {
+        if self.bytes > limits.clients_bytes_max
+            && let Some((sent, conn)) = most
+        {
             let reason = CloseReason::Limit {
                 name: "clients_bytes_max",
                 limit: limits.clients_bytes_max,
@@ -69,7 +70,6 @@ impl StartupQueue {
         }
     }
 
-    /// Whether input from this client waits here.
     pub fn has_asked(&self, conn: ConnId) -> bool {
         self.asked.contains_key(&conn)
     }
@@ -82,9 +82,8 @@ impl StartupQueue {
 
     /// Disconnects clients that have waited for `wait_max`.
     pub fn tick(&mut self, limits: &Limits, now: Now, out: &mut Vec<Action>) {
-        let waited_ms = |(since, _): &(Now, u64)| now.since_ms(*since);
-        let late = self.asked.iter().filter(|(_, asked)| waited_ms(asked) >= limits.wait_max_ms);
-        let late: Vec<_> = late.map(|(conn, asked)| (*conn, waited_ms(asked))).collect();
+        let waits = self.asked.iter().map(|(conn, (since, _))| (*conn, now.since_ms(*since)));
+        let late = Vec::from_iter(waits.filter(|(_, waited_ms)| *waited_ms >= limits.wait_max_ms));
         for (conn, waited_ms) in late {
             let what = "a command to a node that does not serve yet";
             self.close(conn, &CloseReason::Unanswered { what, waited_ms }, out);

@@ -48,10 +48,8 @@ impl DurusClientHandler {
         if counting.askers.len() < ASKERS_MAX {
             counting.askers.push((request, id))
         } else {
-            cx.answer_request(
-                request,
-                refusal(id, "too many `ctl top` commands are running; try again later"),
-            )
+            let why = "too many `ctl top` commands are running; try again later";
+            cx.answer_request(request, refusal(id, why))
         }
     }
 
@@ -65,7 +63,8 @@ impl DurusClientHandler {
             self.sessions.add_latencies(&measured.commits, cx.now);
             milestones::reach(Milestone::Proxied(Box::new(measured.clone())));
         }
-        let (Some(counting), Some(counted)) = (&mut self.counting, &ping.counted) else { return };
+        let Some(counting) = &mut self.counting else { return };
+        let Some(counted) = &ping.counted else { return };
         let (row, clients) = counting.proxies.entry(link).or_default();
         *clients = ping.clients.min(u32::MAX.into());
         row.from = Some(format!("proxy {name}"));
@@ -79,18 +78,13 @@ impl DurusClientHandler {
     }
 
     pub(super) fn poll_top(&mut self, cx: &mut Context) {
-        let is_over = |count: &mut ActivitySamplingRun| {
-            cx.now.since_ms(count.since) >= u64::from(count.for_ms)
-        };
-        let Some(ActivitySamplingRun { since, askers, proxies, .. }) =
-            self.counting.take_if(is_over)
-        else {
-            return;
-        };
+        let is_over =
+            |run: &mut ActivitySamplingRun| cx.now.since_ms(run.since) >= run.for_ms.into();
+        let Some(run) = self.counting.take_if(is_over) else { return };
         let activity = self.sessions.end_count();
         let mut top = NodeActivityReport {
             node: cx.control.name_of(cx.setup.id),
-            seconds: cx.now.since_ms(since) as f64 / 1000.0,
+            seconds: cx.now.since_ms(run.since) as f64 / 1000.0,
             connected: self.count() as u64,
             objects: objects(&activity, cx),
             ..NodeActivityReport::default()
@@ -110,19 +104,18 @@ impl DurusClientHandler {
                 written_bytes: client.written_bytes,
             });
         }
-        for (row, clients) in proxies.into_values() {
+        for (row, clients) in run.proxies.into_values() {
             top.connected += clients;
             top.total += row.counts;
             top.clients.push(row);
         }
         top.clients.sort_by_key(|client| Reverse(client.counts.sum()));
         top.clients.truncate(ROWS_MAX);
-        for (request, id) in askers {
+        for (request, id) in run.askers {
             cx.answer_request(request, data_reply(id, &top));
         }
     }
 
-    /// The numbers of recent commits and conflicts, for this node's report.
     pub fn recent_outcomes(&self, cx: &Context) -> (u64, u64) {
         self.sessions.recent_outcomes(cx.now)
     }
@@ -130,19 +123,21 @@ impl DurusClientHandler {
     /// The recent mean latency of commits, for this node's report.
     pub fn commit_latency(&self, cx: &Context) -> Option<CommitLatency> {
         let (mean_us, at) = self.sessions.commit_latency_us(cx.now)?;
-        cx.setup
-            .timing
-            .reports_times
-            .then_some(CommitLatency { mean_us, age_ms: cx.now.since_ms(at) })
+        let latency = CommitLatency { mean_us, age_ms: cx.now.since_ms(at) };
+        cx.setup.timing.reports_times.then_some(latency)
     }
 }
 
 fn objects(activity: &ActivityCounters, cx: &Context) -> Vec<TopObject> {
     let ActivityCounters { conflicts, loads, writes, .. } = activity;
     let mut listed = BTreeSet::new();
+    let mut rows = Vec::new();
     let mut read_bytes = 0;
     let hot = [conflicts, loads, writes].into_iter().flat_map(|tally| tally.most(ROWS_MAX));
-    let described = hot.filter(|oid| listed.insert(*oid)).map(|oid| {
+    for oid in hot {
+        if !listed.insert(oid) {
+            continue;
+        }
         let record = if read_bytes < READ_BYTES_MAX {
             cx.file.shelf().load_cached(oid).ok().flatten()
         } else {
@@ -154,7 +149,11 @@ fn objects(activity: &ActivityCounters, cx: &Context) -> Vec<TopObject> {
             conflicts: conflicts.of(oid),
             loads: loads.of(oid),
         };
-        TopObject { oid: oid.0, class: record.and_then(|record| class_of(&record)), counts }
-    });
-    described.collect()
+        rows.push(TopObject {
+            oid: oid.0,
+            class: record.and_then(|record| class_of(&record)),
+            counts,
+        });
+    }
+    rows
 }

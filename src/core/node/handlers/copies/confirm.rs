@@ -42,7 +42,8 @@ enum ConfirmationStage {
 
 /// The master that can confirm a position in this node's file.
 pub fn master_to_ask(cx: &Context) -> Option<(Epoch, NodeId)> {
-    peers::followed_master(cx).filter(|_| cx.control.is_open() && local_file::is_current_file(cx))
+    let can_confirm = cx.control.is_open() && local_file::is_current_file(cx);
+    if can_confirm { peers::followed_master(cx) } else { None }
 }
 
 impl MasterConfirmation {
@@ -65,30 +66,23 @@ impl MasterConfirmation {
 
     /// Sends the pending probe or sync if it is due. Returns whether this node's file has all that the master named.
     pub fn poll(&mut self, cx: &mut Context) -> bool {
-        let id = self.id;
-        let epoch = self.epoch;
-        match self.stage {
-            ConfirmationStage::CatchingUp { .. } if mutant!(CopyNotAwaited) => {
-                return true;
-            }
-            ConfirmationStage::CatchingUp { len, seq } => {
-                let (committed, end) = cx.file.committed_end();
-                return committed >= seq && (end >= len || mutant!(CopyLacksAlone));
-            }
-            _ if !self.asked.take(ASK_AGAIN_MS, cx.now) => {}
-            ConfirmationStage::Probing => {
-                let generation = cx.file.generation().0;
-                let base_hash = wire::put_chain(cx.file.base_hash());
-                let probe = pb::Probe { id, generation, base_hash, points: Vec::new() };
-                cx.send(self.master, Kind::Probe(probe));
-            }
-            ConfirmationStage::Syncing { .. } => {
-                let boot = cx.setup.boot;
-                cx.ask(
-                    self.master,
-                    RequestEnvelope { epoch, boot, incarnation: 0, id, ask: RequestToMaster::Sync },
-                );
-            }
+        if let ConfirmationStage::CatchingUp { len, seq } = self.stage {
+            let (committed, end) = cx.file.committed_end();
+            let has_caught_up = committed >= seq && (end >= len || mutant!(CopyLacksAlone));
+            return has_caught_up || mutant!(CopyNotAwaited);
+        }
+        if !self.asked.take(ASK_AGAIN_MS, cx.now) {
+            return false;
+        }
+        let MasterConfirmation { id, epoch, master, .. } = *self;
+        if let ConfirmationStage::Probing = self.stage {
+            let generation = cx.file.generation().0;
+            let base_hash = wire::put_chain(cx.file.base_hash());
+            let probe = pb::Probe { id, generation, base_hash, points: Vec::new() };
+            cx.send(master, Kind::Probe(probe));
+        } else {
+            let ask = RequestToMaster::Sync;
+            cx.ask(master, RequestEnvelope { epoch, boot: cx.setup.boot, incarnation: 0, id, ask });
         }
         false
     }

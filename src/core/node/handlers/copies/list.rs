@@ -9,9 +9,9 @@ use crate::node::state::{Context, ServedFile, VisibleExtent};
 use crate::replication::wire;
 
 /// Builds the list of files. `VisibleExtent::Committed` means that a majority has confirmed the end of the newest file.
-pub fn reply(id: u64, given: &[ServedFile], extent: VisibleExtent, cx: &Context) -> AdminReply {
+pub fn reply(id: u64, files: &[ServedFile], extent: VisibleExtent, cx: &Context) -> AdminReply {
     AdminReply {
-        files: given.iter().map(|file| offered(file, extent, cx)).collect(),
+        files: files.iter().map(|file| offered(file, extent, cx)).collect(),
         provenance: Some(provenance(extent == VisibleExtent::Committed, cx)),
         ..done_reply(id, String::new(), Vec::new())
     }

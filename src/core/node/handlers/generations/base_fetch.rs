@@ -35,10 +35,8 @@ use crate::storage::DiskFile;
 use crate::storage::task::{DiskTask, DiskTaskResult};
 use crate::types::{Chain, Generation, NodeId, Now};
 
-/// Prefix of the names of unfinished bases.
 const PARTIAL: &str = "fetching";
 
-/// A fetch in progress.
 #[derive(Serialize, Deserialize)]
 pub struct BaseFetch {
     id: u64,
@@ -47,7 +45,6 @@ pub struct BaseFetch {
     stage: BaseFetchStage,
 }
 
-/// The stage that the fetch of a base has reached.
 #[derive(Serialize, Deserialize)]
 enum BaseFetchStage {
     Listing(BlockListDownload),
@@ -58,6 +55,12 @@ enum BaseFetchStage {
     },
     Creating(FetchedBlockList),
     Fetching(Box<BlockDownload>),
+}
+
+impl Default for BaseFetchStage {
+    fn default() -> BaseFetchStage {
+        BaseFetchStage::Listing(BlockListDownload::default())
+    }
 }
 
 /// The download of the list of a base's block hashes.
@@ -93,9 +96,7 @@ pub struct PastBaseFetchState {
     sources: Option<(Chain, BaseFetchSources)>,
     /// The generation whose base no peer has any more.
     given_up: Option<Generation>,
-    /// This process has written to an unfinished base.
     begun: bool,
-    /// Unneeded unfinished bases were removed.
     tidied: bool,
 }
 
@@ -115,10 +116,10 @@ fn generation_of(partial: &str) -> Generation {
 fn remove_partials(wanted: Option<&str>, cx: &mut Context) {
     let Some(current) = cx.control.generation().map(|record| record.number) else { return };
     let names = cx.setup.disk.list().unwrap_or_default();
-    let of_no_use = |name: &String| {
+    let is_unneeded = |name: &String| {
         name.starts_with(PARTIAL) && Some(name.as_str()) != wanted && generation_of(name) <= current
     };
-    let names: Vec<String> = names.into_iter().filter(of_no_use).collect();
+    let names: Vec<String> = names.into_iter().filter(is_unneeded).collect();
     if !names.is_empty() {
         slog::info!(cx.log, "an unfinished base that nobody wants is removed"; "files" => names.join(", "));
         cx.disk(DiskTaskPurpose::Housekeeping, DiskTask::Remove { names });
@@ -143,8 +144,7 @@ impl GenerationHandler {
         };
         sources.begin_again();
         let id = cx.jobs.next_job();
-        let stage = BaseFetchStage::Listing(BlockListDownload::default());
-        self.base_fetch = Some(BaseFetch { id, record, sources, stage });
+        self.base_fetch = Some(BaseFetch { id, record, sources, stage: BaseFetchStage::default() });
         self.past_fetches.tidied = false;
         self.rebase = Some(RebaseStage::Fetching);
         cx.heartbeat_soon();
@@ -164,7 +164,8 @@ impl GenerationHandler {
 
     /// Removes unfinished bases, once. Called when this node has the current generation and needs none of them.
     pub fn tidy_partials(&mut self, cx: &mut Context) {
-        if !std::mem::replace(&mut self.past_fetches.tidied, true) {
+        if !self.past_fetches.tidied {
+            self.past_fetches.tidied = true;
             remove_partials(None, cx);
         }
     }
@@ -193,7 +194,6 @@ impl GenerationHandler {
             let probe = pb::Probe { id, generation, base_hash, points: Vec::new() };
             cx.send(peer, Kind::Probe(probe));
         }
-        let Some(fetch) = &self.base_fetch else { return };
         match &fetch.stage {
             BaseFetchStage::Checking { .. } | BaseFetchStage::Creating(_) => {}
             BaseFetchStage::Listing(_) if fetch.sources.is_hopeless() => self.on_fetch_failed(cx),
@@ -206,19 +206,14 @@ impl GenerationHandler {
     }
 
     fn on_fetch_failed(&mut self, cx: &mut Context) {
-        let Some(fetch) = self.base_fetch.take() else { return };
-        let is_current =
-            cx.control.generation().is_some_and(|current| current.number == fetch.record.number);
-        let why = if is_current {
+        let Some(GenerationRecord { number, .. }) = self.stop_fetching() else { return };
+        let why = if cx.control.generation().is_some_and(|current| current.number == number) {
             "no peer has the current generation's base".to_string()
         } else {
-            format!("no peer has the base of generation {} any more", fetch.record.number)
+            self.past_fetches.given_up = Some(number);
+            format!("no peer has the base of generation {number} any more")
         };
         slog::warn!(cx.log, "rebase: tried every peer"; "why" => &why);
-        if !is_current {
-            self.past_fetches.given_up = Some(fetch.record.number);
-        }
-        self.past_fetches.sources = Some((fetch.record.base_hash, fetch.sources));
         self.rebase_stats.give_up();
         self.rebase = Some(RebaseStage::Failed { why, at: cx.now });
     }
@@ -229,7 +224,7 @@ impl GenerationHandler {
         fetch.sources.on_connection(peer, up);
         match &mut fetch.stage {
             BaseFetchStage::Listing(listing) => {
-                listing.asked = listing.asked.filter(|(asked, _)| *asked != peer);
+                listing.asked.take_if(|(source, _)| *source == peer);
             }
             BaseFetchStage::Fetching(fetching) => fetching.plan.give_back_all_of(peer, !up),
             _ => {}
@@ -250,15 +245,13 @@ impl GenerationHandler {
         }
         listing.asked = None;
         let usable = fetch.sources.usable(now);
-        let rested = |peer: &&NodeId| {
+        let may_retry = |peer: &&NodeId| {
             listing.not_now.get(peer).is_none_or(|at| now.since_ms(*at) >= LIST_AGAIN_MS)
         };
-        let going_on = listing.parts.as_ref().map(|(peer, _)| *peer);
-        let going_on = usable.iter().filter(rested).find(|peer| Some(**peer) == going_on);
-        let Some(peer) = going_on.or_else(|| usable.iter().find(rested)).copied() else { return };
-        if listing.parts.as_ref().is_some_and(|(of, _)| *of != peer) {
-            listing.parts = None;
-        }
+        let sender = listing.parts.as_ref().map(|(peer, _)| *peer);
+        let sender = usable.iter().filter(may_retry).find(|peer| Some(**peer) == sender);
+        let Some(peer) = sender.or_else(|| usable.iter().find(may_retry)).copied() else { return };
+        listing.parts.take_if(|(sender, _)| *sender != peer);
         listing.asked = Some((peer, now));
         let request = pb::BlockListRequest {
             id: fetch.id,
@@ -281,9 +274,9 @@ impl GenerationHandler {
         }
         let name = partial_name(fetch.record.number, fetch.record.base_hash);
         let disk = cx.setup.disk.clone();
-        let there = disk.open(&name).and_then(|file| file.len());
+        let partial_len = disk.open(&name).and_then(|file| file.len());
         let base_len = list.blocks.base_len();
-        let wanted = base_len.saturating_sub(*there.as_ref().unwrap_or(&0)) + FREE_BYTES_MIN;
+        let wanted = base_len.saturating_sub(*partial_len.as_ref().unwrap_or(&0)) + FREE_BYTES_MIN;
         if let Some(free) = disk.free_bytes().ok().filter(|free| *free < wanted) {
             let why = format!("the base needs {wanted} bytes on the disk, and {free} are free");
             if fetch.record.block_root.is_none() {
@@ -294,12 +287,9 @@ impl GenerationHandler {
             return self.cannot_rebase(why, cx);
         }
         // A file that is longer than the base cannot be completed.
-        if there.is_ok_and(|len| len > 0 && len <= base_len) {
-            let job = jobs::start_job(
-                GenerationJob::CheckPartial,
-                Job::Check(CheckCopyJob::new(name, list.blocks.clone())),
-                cx,
-            );
+        if partial_len.is_ok_and(|len| len > 0 && len <= base_len) {
+            let check = Job::Check(CheckCopyJob::new(name, list.blocks.clone()));
+            let job = jobs::start_job(GenerationJob::CheckPartial, check, cx);
             self.rebase_stats.at("check", 0, base_len, now);
             self.set_stage(BaseFetchStage::Checking { job, list });
         } else {
@@ -310,9 +300,8 @@ impl GenerationHandler {
     fn create_partial(&mut self, list: FetchedBlockList, cx: &mut Context) {
         let Some(fetch) = &mut self.base_fetch else { return };
         let name = partial_name(fetch.record.number, fetch.record.base_hash);
-        let id = fetch.id;
-        self.set_stage(BaseFetchStage::Creating(list));
-        cx.disk(DiskTaskPurpose::BaseFile { fetch: id }, DiskTask::Create { name });
+        fetch.stage = BaseFetchStage::Creating(list);
+        cx.disk(DiskTaskPurpose::BaseFile { fetch: fetch.id }, DiskTask::Create { name });
     }
 
     fn set_stage(&mut self, stage: BaseFetchStage) {
@@ -330,7 +319,6 @@ impl GenerationHandler {
 
     // ---- blocks that are already on the disk ----
 
-    /// Whether the job compares an unfinished base with its list.
     pub fn is_fetch_job(&self, job: u64) -> bool {
         self.base_fetch.as_ref().is_some_and(
             |fetch| matches!(&fetch.stage, BaseFetchStage::Checking { job: its, .. } if *its == job),
@@ -339,10 +327,7 @@ impl GenerationHandler {
 
     pub fn on_fetch_job(&mut self, result: Result<JobOutcome, JobError>, cx: &mut Context) {
         let Some(fetch) = &mut self.base_fetch else { return };
-        let stage = std::mem::replace(
-            &mut fetch.stage,
-            BaseFetchStage::Listing(BlockListDownload::default()),
-        );
+        let stage = std::mem::take(&mut fetch.stage);
         let BaseFetchStage::Checking { list, .. } = stage else { return fetch.stage = stage };
         match result {
             Ok(JobOutcome::Checked(CopyCheckResult { file, have })) => {
@@ -358,15 +343,11 @@ impl GenerationHandler {
         }
     }
 
-    /// Continues the fetch after the disk has created the empty file for the base.
     pub fn on_base_file(&mut self, id: u64, done: DiskTaskResult, cx: &mut Context) {
         let Some(fetch) = self.base_fetch.as_mut().filter(|fetch| fetch.id == id) else {
             return;
         };
-        let stage = std::mem::replace(
-            &mut fetch.stage,
-            BaseFetchStage::Listing(BlockListDownload::default()),
-        );
+        let stage = std::mem::take(&mut fetch.stage);
         match (stage, done) {
             (BaseFetchStage::Creating(list), DiskTaskResult::Created(file)) => {
                 let none = vec![false; list.blocks.count() as usize];
@@ -402,12 +383,8 @@ impl GenerationHandler {
         self.past_fetches.begun = true;
         let plan = BlockFetchScheduler::new(have, cx.setup.fetch_bytes_per_s_max);
         self.rebase_stats.at("fetch", done, blocks.base_len(), cx.now);
-        self.set_stage(BaseFetchStage::Fetching(Box::new(BlockDownload {
-            list,
-            file,
-            plan,
-            done,
-        })));
+        let download = BlockDownload { list, file, plan, done };
+        self.set_stage(BaseFetchStage::Fetching(Box::new(download)));
         cx.heartbeat_soon();
     }
 
@@ -421,13 +398,14 @@ impl GenerationHandler {
             slog::info!(cx.log, "fetch: a source does not answer"; "peer" => peer.0);
         }
         let blocks = fetching.list.blocks.clone();
-        let mut asked = Vec::new();
-        while let Some(ask) = fetching.plan.next(&fetch.sources, now, |block| blocks.len(block)) {
-            if ask.elsewhere {
+        let mut requests = Vec::new();
+        while let Some(request) = fetching.plan.next(&fetch.sources, now, |block| blocks.len(block))
+        {
+            if request.elsewhere {
                 slog::info!(cx.log, "fetch: a block is asked of another peer";
-                    "peer" => ask.of.0, "block" => ask.block);
+                    "peer" => request.of.0, "block" => request.block);
             }
-            asked.push(ask);
+            requests.push(request);
         }
         self.rebase_stats.at("fetch", fetching.done, blocks.base_len(), now);
         if fetching.plan.is_complete() {
@@ -436,11 +414,11 @@ impl GenerationHandler {
         let id = fetch.id;
         let generation = fetch.record.number.0;
         let base_hash = wire::put_chain(fetch.record.base_hash);
-        for ask in asked {
-            let offset = blocks.offset(ask.block);
-            let len = blocks.len(ask.block) as u32;
+        for request in requests {
+            let offset = blocks.offset(request.block);
+            let len = blocks.len(request.block) as u32;
             let base_hash = base_hash.clone();
-            cx.send(ask.of, Kind::Fetch(pb::Fetch { id, generation, base_hash, offset, len }));
+            cx.send(request.of, Kind::Fetch(pb::Fetch { id, generation, base_hash, offset, len }));
         }
     }
 
@@ -451,9 +429,8 @@ impl GenerationHandler {
 
     /// Handles a peer's reply about whether it has the base.
     pub fn on_source_found(&mut self, from: NodeId, reply: &pb::ProbeReply, cx: &mut Context) {
-        let now = cx.now;
         if let Some(fetch) = &mut self.base_fetch {
-            fetch.sources.on_probe_reply(from, reply.has_file, now);
+            fetch.sources.on_probe_reply(from, reply.has_file, cx.now);
             self.poll_fetch(cx);
         }
     }
@@ -470,8 +447,8 @@ impl GenerationHandler {
         let plan = &mut fetching.plan;
         let blocks = &fetching.list.blocks;
         let block = offset / blocks.block_bytes();
-        let is_one = blocks.offset(block) == offset && block < blocks.count();
-        if !is_one || !plan.on_reply(sources, from, block, now) {
+        let is_block_start = blocks.offset(block) == offset && block < blocks.count();
+        if !is_block_start || !plan.on_reply(sources, from, block, now) {
             return;
         }
         if data.is_empty() {
@@ -488,10 +465,8 @@ impl GenerationHandler {
             plan.proved(sources, from, block);
             // Exactly these bytes are verified, and later reads are checked against them (`storage::checked`). If the
             // list is a peer's own, the file is also opened and verified by its seal before anything else reads it.
-            let file = fetching.file.clone();
-            let id = fetch.id;
-            let work = DiskTask::Append { file, offset, bytes: data };
-            cx.disk(DiskTaskPurpose::BaseBlock { fetch: id, block }, work);
+            let work = DiskTask::Append { file: fetching.file.clone(), offset, bytes: data };
+            cx.disk(DiskTaskPurpose::BaseBlock { fetch: fetch.id, block }, work);
         }
         self.poll_fetch(cx);
     }
@@ -534,9 +509,7 @@ impl GenerationHandler {
                 skipped for a while"; "peer" => lister.0, "ms" => ms);
         }
     }
-}
 
-impl GenerationHandler {
     /// Handles a part of the block list from a peer, or its reply that it cannot send the list.
     pub fn on_block_list(
         &mut self,
@@ -567,18 +540,15 @@ impl GenerationHandler {
             Ok(true) => {
                 let (_, parts) = listing.parts.take().expect("just taken into");
                 self.on_list(FetchedBlockList { blocks: Arc::new(parts.whole()), from }, cx);
-                Ok(())
             }
-            Ok(false) => {
-                self.poll_listing(cx);
-                Ok(())
-            }
+            Ok(false) => self.poll_listing(cx),
             Err(why) => {
                 listing.parts = None;
                 fetch.sources.refuse(from, now);
-                bad(format!("block list: {}", why.why()))
+                return bad(format!("block list: {}", why.why()));
             }
         }
+        Ok(())
     }
 }
 

@@ -50,8 +50,8 @@ fn durable_after(shelf: &Shelf, seq: Seq, cx: &Context) -> HandlerResult<Option<
 
 fn listing(job: u64, cx: &Context) -> Option<Generation> {
     let mut lists = cx.file.lists().iter();
-    let is_it = |listed: &BlockListState| matches!(listed, BlockListState::Counting { job: its } if *its == job);
-    lists.find(|(_, (_, listed))| is_it(listed)).map(|(generation, _)| *generation)
+    let is_this_job = |listed: &BlockListState| matches!(listed, BlockListState::Counting { job: its } if *its == job);
+    lists.find(|(_, (_, listed))| is_this_job(listed)).map(|(generation, _)| *generation)
 }
 
 fn on_listed(generation: Generation, blocks: BaseBlockHashes, cx: &mut Context) {
@@ -75,11 +75,10 @@ impl GenerationHandler {
     /// generation, it is opened for the peer's next attempt.
     pub fn on_probe(&mut self, from: NodeId, probe: pb::Probe, cx: &mut Context) -> HandlerResult {
         let mut reply = pb::ProbeReply { id: probe.id, ..pb::ProbeReply::default() };
-        let shown = wire::tips("points", &probe.points)?;
+        let peer_points = wire::tips("points", &probe.points)?;
         match local_file::file_of(probe.generation, &probe.base_hash, cx) {
             Some(shelf) => {
-                let found = points::newest_match(&shown, |tip| shelf.find(tip));
-                let found = found?;
+                let found = points::newest_match(&peer_points, |tip| shelf.find(tip))?;
                 reply.has_file = true;
                 reply.r#match = found.map(|found| wire::put_tip(&found.point));
                 let differs = found.and_then(|found| found.newer_mismatch);
@@ -106,7 +105,6 @@ impl GenerationHandler {
     /// Answers a peer's request for bytes of a file. A job reads bytes of the base; bytes after it are sent at once.
     pub fn on_fetch(&mut self, from: NodeId, fetch: pb::Fetch, cx: &mut Context) -> HandlerResult {
         let len = u64::from(fetch.len.min(FETCH_BYTES_MAX));
-        let durable = cx.file.durable().offset;
         let mut reply = pb::FetchReply { id: fetch.id, offset: fetch.offset, data: Bytes::new() };
         match local_file::file_of(fetch.generation, &fetch.base_hash, cx) {
             None => {}
@@ -121,11 +119,8 @@ impl GenerationHandler {
                 return Ok(());
             }
             Some(shelf) => {
-                let end = if shelf.generation() == cx.file.generation() {
-                    durable
-                } else {
-                    shelf.tip().offset
-                };
+                let is_current = shelf.generation() == cx.file.generation();
+                let end = if is_current { cx.file.durable().offset } else { shelf.tip().offset };
                 // The answer may end inside a transaction. To send a long one at once would take longer than the asking
                 // node waits.
                 if fetch.offset < end {
@@ -139,10 +134,9 @@ impl GenerationHandler {
     }
 
     fn read_for_peers(&mut self, cx: &mut Context) {
-        while self.fetch_server.reads.len() < READS_MAX {
-            let Some((from, reply, read)) = self.fetch_server.waiting.pop_front() else {
-                return;
-            };
+        while self.fetch_server.reads.len() < READS_MAX
+            && let Some((from, reply, read)) = self.fetch_server.waiting.pop_front()
+        {
             let job = jobs::start_job(GenerationJob::Serve, Job::Read(read), cx);
             self.fetch_server.reads.insert(job, (from, reply));
         }
@@ -214,15 +208,13 @@ impl GenerationHandler {
             }
         }
     }
-}
 
-impl GenerationHandler {
     /// The files that tools may copy, newest generation first.
     pub fn given(&self, extent: VisibleExtent, cx: &Context) -> Result<Vec<ServedFile>, Refusal> {
         local_file::may_give(extent, cx)?;
         let len = match extent {
-            VisibleExtent::Held if mutant!(StaleOnlyCommitted) => cx.file.committed_end().1,
-            VisibleExtent::Held => cx.file.durable().offset,
+            VisibleExtent::Held if !mutant!(StaleOnlyCommitted) => cx.file.durable().offset,
+            VisibleExtent::Held => cx.file.committed_end().1,
             VisibleExtent::Committed if mutant!(CopyUncommitted) => cx.file.durable().offset,
             VisibleExtent::Committed => {
                 // A copy continues while this node is on its way to a newer generation.
@@ -236,15 +228,13 @@ impl GenerationHandler {
         };
         let generation = cx.file.generation();
         let name = cx.file.shelf().name().to_owned();
-        let mut given = vec![ServedFile { generation, name, len }];
-        let older = self.old_files.there().filter(|(its, ..)| *its < generation);
-        given.extend(older.map(|(generation, name, len)| ServedFile {
-            generation,
-            name: name.to_owned(),
-            len,
-        }));
-        given.sort_by_key(|file| std::cmp::Reverse(file.generation));
-        Ok(given)
+        let mut files = vec![ServedFile { generation, name, len }];
+        for (generation, name, len) in self.old_files.there().filter(|(old, ..)| *old < generation)
+        {
+            files.push(ServedFile { generation, name: name.to_owned(), len });
+        }
+        files.sort_by_key(|file| std::cmp::Reverse(file.generation));
+        Ok(files)
     }
 }
 

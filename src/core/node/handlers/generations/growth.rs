@@ -31,7 +31,6 @@ pub struct GrowthMeter {
 }
 
 impl GrowthMeter {
-    /// How much the file has grown since the last update.
     pub fn unseen_bytes(&self, generation: Generation, file_bytes: u64) -> u64 {
         match self.last {
             Some((known, length, _)) if known == generation => file_bytes.saturating_sub(length),

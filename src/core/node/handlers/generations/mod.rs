@@ -32,7 +32,6 @@ use crate::replication::wire;
 use crate::storage::task::{FIRST, generation_of};
 use crate::types::{Chain, Generation};
 
-/// Prefix of the names of bases that are being built.
 const BUILDING: &str = "building";
 
 /// The name of the base that this job builds. Each job has its own name, so that a cancelled job cannot interfere with
@@ -85,7 +84,6 @@ fn imported_generation(cx: &Context) -> Option<Generation> {
     (record.base_hash == base_hash).then_some(seal.generation)
 }
 
-/// The generation of the data file with this name.
 fn generation_of_file(name: &str, cx: &Context) -> Option<Generation> {
     (name == FIRST).then(|| imported_generation(cx)).flatten().or_else(|| generation_of(name))
 }
@@ -128,7 +126,6 @@ pub struct GenerationHandler {
     restore_tried: Option<Generation>,
     /// The job that opens an older file for other nodes, and the file's generation and name.
     opening_old: Option<(u64, Generation, String)>,
-    /// The older file that could not be opened at the last attempt.
     unopened_old: Option<String>,
     /// The files of older generations on the disk, open or not.
     old_files: OldFiles,
@@ -153,13 +150,14 @@ impl GenerationHandler {
 
     /// Takes the next generation's file if it is complete and was elected. The caller must make it the current file.
     pub fn take_elected(&mut self, cx: &mut Context) -> Option<NextGenerationFile> {
-        let is_time = local_file::next_is_elected(cx) && cx.file.next_complete().is_some();
-        let next = is_time.then(|| cx.file.take_next())??;
+        if !local_file::next_is_elected(cx) || cx.file.next_complete().is_none() {
+return None;
+}
+let next = cx.file.take_next()?;
         self.pack.forget_building();
         Some(next)
     }
 
-    /// Another file has become the current one.
     pub fn on_flipped(&mut self, cx: &mut Context) {
         self.space.on_flipped(cx);
         self.old_files.search_soon();
@@ -189,7 +187,6 @@ impl GenerationHandler {
         }
     }
 
-    /// The disk has renamed a base.
     pub fn on_base_named(&mut self, task: u64, cx: &mut Context) {
         self.advance_pack(|base, cx| base.on_named(task, cx), cx);
         self.advance_rebase(|base, _, cx| base.on_named(task, cx), cx);
@@ -207,7 +204,6 @@ impl GenerationHandler {
         }
     }
 
-    /// Fills in the fields of a heartbeat that are about generations.
     pub fn fill_heartbeat(&self, beat: &mut Beat, cx: &Context) {
         beat.pack = self.pack_progress(cx);
         beat.garbage_bytes = self.garbage_bytes(cx);

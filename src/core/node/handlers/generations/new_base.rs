@@ -100,22 +100,16 @@ impl NewBaseStage {
     ) -> Option<NewBaseStage> {
         let file = source_file(source, cx)?;
         let shelf = cx.file.shelf();
-        let state = Chain::from_slice(&source.chain)
-            .filter(|_| source.generation != 0)
-            .map(|chain| (Seq(source.seq), chain));
+        let chain = if source.generation == 0 { None } else { Chain::from_slice(&source.chain) };
         let past = RestoreBuildParams {
-            state,
+            state: chain.map(|chain| (Seq(source.seq), chain)),
             cut: shelf.tip_at(cut).ok()??,
             time_us: shelf.meta_at(cut).ok()??.time_us,
         };
         let job = cx.jobs.next_job();
         let build = BuildBaseJob::restore(file, generation, past, building_name(job));
-        jobs::start_job_as(
-            job,
-            GenerationJob::NewBase,
-            Job::Build(build.with_blocks(cx.setup.block_bytes)),
-            cx,
-        );
+        let work = Job::Build(build.with_blocks(cx.setup.block_bytes));
+        jobs::start_job_as(job, GenerationJob::NewBase, work, cx);
         Some(NewBaseStage::Building { job })
     }
 
@@ -127,11 +121,8 @@ impl NewBaseStage {
         cx: &mut Context,
     ) -> NewBaseStage {
         let work = Job::Open(partial_name(record.number, record.base_hash));
-        NewBaseStage::Verifying {
-            job: jobs::start_job(GenerationJob::NewBase, work, cx),
-            blocks,
-            lister,
-        }
+        let job = jobs::start_job(GenerationJob::NewBase, work, cx);
+        NewBaseStage::Verifying { job, blocks, lister }
     }
 
     /// The job of this base has ended. `elected`: the record of its generation, which exists only after the pack.
@@ -155,11 +146,10 @@ impl NewBaseStage {
             (NewBaseStage::Verifying { blocks, lister, .. }, result) => {
                 match verified(result, elected) {
                     Ok(mut shelf) => {
-                        let record = elected.expect("only elected generations are fetched");
-                        let generation = record.number;
-                        let base_hash = record.base_hash;
-                        let from = partial_name(generation, base_hash);
-                        let (task, name) = give_name(from, generation, base_hash, Some(blocks), cx);
+                        let &GenerationRecord { number, base_hash, .. } =
+                            elected.expect("only elected generations are fetched");
+                        let from = partial_name(number, base_hash);
+                        let (task, name) = give_name(from, number, base_hash, Some(blocks), cx);
                         shelf.set_name(&name);
                         BaseStepOutcome::Pending(NewBaseStage::NamingFetched { task, shelf })
                     }

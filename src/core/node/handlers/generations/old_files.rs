@@ -43,7 +43,6 @@ pub(super) struct RetainedFile {
 }
 
 impl OldFiles {
-    /// Makes the next `poll_generations` search the directory.
     pub fn search_soon(&mut self) {
         self.searched.reset();
     }
@@ -54,9 +53,9 @@ impl OldFiles {
     }
 
     pub fn put_report(&self, report: &mut NodeReport) {
-        let told =
-            |file: &RetainedFile| OldFile { generation: file.generation.0, bytes: file.bytes };
-        report.old_files = self.files.iter().map(told).collect();
+        let reported =
+            self.there().map(|(generation, _, bytes)| OldFile { generation: generation.0, bytes });
+        report.old_files = reported.collect();
         report.evicted_generation = self.evicted.0;
         report.released_files.clone_from(&self.released);
     }
@@ -88,11 +87,8 @@ impl OldFiles {
             members.push(MemberGeneration::archive(archive::newest_report(cx)));
         }
         let archive = if has_archive { members.last() } else { None };
-        let since = cx
-            .control
-            .generations()
-            .map(|record| (record.number.0, record.since_wall_us))
-            .collect();
+        let records = cx.control.generations();
+        let since = records.map(|record| (record.number.0, record.since_wall_us)).collect();
         let rules = RetentionInputs {
             settings: &cx.settings,
             keep_generations: u64::from(cx.setup.keep_generations),
@@ -135,11 +131,12 @@ impl OldFiles {
 fn remove_leftovers(names: &mut Vec<String>, cx: &mut Context) {
     let current = (cx.file.generation(), cx.file.shelf().name());
     let agreed = |of| cx.control.generation_record(of).map(|record| record.base_hash);
-    let left: Vec<String> = names.extract_if(.., |name| is_left(name, current, agreed)).collect();
-    if !left.is_empty() {
-        cx.file.close_old(|old| left.iter().any(|name| name == old));
-        slog::info!(cx.log, "removing what a pack has left"; "files" => left.join(" "));
-        local_file::remove(left, cx);
+    let leftovers: Vec<String> =
+        names.extract_if(.., |name| is_left(name, current, agreed)).collect();
+    if !leftovers.is_empty() {
+        cx.file.close_old(|old| leftovers.iter().any(|name| name == old));
+        slog::info!(cx.log, "removing what a pack has left"; "files" => leftovers.join(" "));
+        local_file::remove(leftovers, cx);
     }
 }
 
@@ -188,13 +185,9 @@ impl GenerationHandler {
             let Some(generation) = generation.filter(|number| *number < current) else { continue };
             let measured = || cx.setup.disk.open(name).and_then(|file| file.len()).unwrap_or(0);
             let bytes = known.map_or_else(measured, |file| file.bytes);
-            self.old_files.files.push(RetainedFile {
-                name: name.clone(),
-                generation,
-                bytes,
-                is_kept: true,
-                class: None,
-            });
+            let file =
+                RetainedFile { name: name.clone(), generation, bytes, is_kept: true, class: None };
+            self.old_files.files.push(file);
         }
         self.old_files.files.sort_by_key(|file| file.generation);
     }

@@ -78,27 +78,22 @@ impl BuildState {
 /// This node's part in the pack in progress. Empty if there is none.
 #[derive(Default, Serialize, Deserialize)]
 pub struct PackRun {
-    /// The pack, and the generation that it makes.
     of: Option<(PackId, Generation)>,
     /// The committed or acknowledged position when the pack began. The pack must include everything up to this
     /// position, since the client that requested the pack may have seen it.
     from: Seq,
     marking: MarkState,
     building: BuildState,
-    /// The base that this node has built.
     mine: Option<BuiltBase>,
     may_build: bool,
     /// The pack whose seal has shown how much of the file is garbage.
     sealed: Option<PackId>,
     /// On the master: when it last tried to cancel the pack because the agreed seal is not its own.
     foreign: RetryTimer,
-    /// The progress of the running job.
     progress: PackJobProgress,
-    /// When the present activity began.
     began: Now,
     /// On the master of a restore: the value of `reuses_oids` for its seal.
     reuses_oids: bool,
-    /// Why this node cannot build the base of the restore itself.
     lacks_source: Option<String>,
     /// The base of the restore that this node has begun to fetch instead of building it.
     fetching: Option<(Generation, Chain)>,
@@ -114,7 +109,6 @@ impl PackRun {
         self.building = BuildState::default();
     }
 
-    /// The next generation's file was removed.
     pub fn next_gone(&mut self) {
         if let BuildState::Following { .. } = self.building {
             self.building = BuildState::Failed("the file was cut back meanwhile".into());
@@ -151,11 +145,20 @@ impl PackRun {
 
 /// The newest transaction that a job may read: it is committed, and durable on this node.
 pub(super) fn settled(cx: &Context) -> Seq {
-    if mutant!(UncommittedPacked) {
-        cx.file.durable().seq
-    } else {
-        cx.file.committed().min(cx.file.durable().seq)
-    }
+    let durable = cx.file.durable().seq;
+    if !mutant!(UncommittedPacked) { cx.file.committed().min(durable) } else { durable }
+}
+
+fn propose_base(pack: &Pack, built: BuiltBase, cx: &mut Context) {
+    let base = PackBase {
+        pack: pack.id.0,
+        generation: pack.generation.0,
+        base_hash: wire::put_chain(built.base_hash),
+        node: cx.setup.id.0,
+        base_len: built.base_len,
+        block_root: wire::put_root(built.block_root),
+    };
+    consensus::propose(CommandKind::PackBase(base), cx);
 }
 
 fn is_due(proposed: RetryTimer, cx: &Context) -> bool {
@@ -215,10 +218,7 @@ impl GenerationHandler {
             }
         };
     }
-}
 
-impl GenerationHandler {
-    /// Removes the next generation's file, since it is not needed any more.
     pub fn drop_next(&mut self, cx: &mut Context) {
         if let Some(next) = cx.file.take_next() {
             local_file::remove(vec![next.shelf.name().to_string()], cx);
@@ -248,8 +248,7 @@ impl GenerationHandler {
         if let Err(why) = self.check_disk_space(pack, seal, cx) {
             slog::error!(cx.log, "pack: this node can't build the new generation"; "why" => %why);
             self.pack.building = BuildState::Failed(why.to_string());
-            cx.heartbeat_soon();
-            return;
+            return cx.heartbeat_soon();
         }
         slog::info!(cx.log, "pack: building"; "generation" => pack.generation.0);
         let base = NewBaseStage::begin(pack.generation, seal.pack_seq, seal.cut_seq, cx);
@@ -279,7 +278,6 @@ impl GenerationHandler {
         cx.file.free_bytes().map_or(Ok(()), |free| disk_space::enough(free, needed))
     }
 
-    /// The length of the new base, as well as it is known.
     fn base_bytes(&self, pack: &Pack, seal: &PackMarkResult, cx: &Context) -> u64 {
         match pack.base_len.max(seal.kept_bytes) {
             0 => cx.file.tip().offset.saturating_sub(self.garbage_bytes(cx)),
@@ -340,9 +338,7 @@ impl GenerationHandler {
         self.drop_next(cx);
         cx.heartbeat_soon();
     }
-}
 
-impl GenerationHandler {
     /// The replicated state has changed. Notices if a pack has begun or ended.
     pub fn on_pack_changed(&mut self, cx: &mut Context) {
         self.learn_garbage(cx);
@@ -411,10 +407,11 @@ impl GenerationHandler {
         let due = match &self.pack.building {
             BuildState::Waiting => {
                 let has_cut = settled(cx) >= seal.cut_seq || mutant!(BuiltBeforeCut);
-                self.pack.may_build
-                    && has_cut
-                    && !local_file::is_damage_open(cx)
-                    && !self.make_space_to_build(pack, seal, cx)
+                if !self.pack.may_build || !has_cut || local_file::is_damage_open(cx) {
+                    return;
+                }
+                let is_freeing_space = self.make_space_to_build(pack, seal, cx);
+                !is_freeing_space
             }
             // The other nodes may have agreed on this base by now.
             BuildState::Making { base: NewBaseStage::Built { .. }, .. } => true,
@@ -430,17 +427,14 @@ impl GenerationHandler {
                 self.on_built(pack, file, built, proposed, cx);
             }
             BuildState::Following { proposed } => {
-                let ready = pack.ready.contains(&cx.setup.id);
                 let complete = cx.file.next_complete().is_some();
-                if !ready && complete {
+                if complete && !pack.ready.contains(&cx.setup.id) {
                     self.report_fetched(pack, cx);
-                    let node = cx.setup.id.0;
-                    let base_hash = pack.base_hash.unwrap_or_default();
                     let ready = PackReady {
                         generation: pack.generation.0,
-                        node,
+                        node: cx.setup.id.0,
                         pack: pack.id.0,
-                        base_hash: wire::put_chain(base_hash),
+                        base_hash: wire::put_chain(pack.base_hash.unwrap_or_default()),
                     };
                     consensus::propose(CommandKind::PackReady(ready), cx);
                     cx.file.note_said_ready();
@@ -483,15 +477,7 @@ impl GenerationHandler {
             return;
         }
         if proposed.take(PROPOSE_AGAIN_MS, cx.now) {
-            let base = PackBase {
-                pack: pack.id.0,
-                generation: pack.generation.0,
-                base_hash: wire::put_chain(mine.base_hash),
-                node: cx.setup.id.0,
-                base_len: mine.base_len,
-                block_root: wire::put_root(mine.block_root),
-            };
-            consensus::propose(CommandKind::PackBase(base), cx);
+            propose_base(pack, mine, cx);
         }
         self.pack.building =
             BuildState::Making { base: NewBaseStage::Built { file, built }, proposed };

@@ -35,7 +35,6 @@ pub enum RebaseStage {
     },
     /// Fetching the missing transactions of this node's generation.
     FetchingTail,
-    /// Fetching a base.
     Fetching,
     Failed {
         why: String,
@@ -80,9 +79,7 @@ impl GenerationHandler {
             }
             RebaseStage::FetchingTail => format!("rebasing: fetching the missing tail{progress}"),
             RebaseStage::Fetching => format!("rebasing: fetching the base{progress}"),
-            RebaseStage::Making { .. } => {
-                format!("rebasing: verifying{progress}")
-            }
+            RebaseStage::Making { .. } => format!("rebasing: verifying{progress}"),
             RebaseStage::Failed { why, .. } => format!("can't rebase: {why}"),
             RebaseStage::Damaged { .. } => {
                 "rebasing: its own file is being repaired first".to_string()
@@ -102,7 +99,6 @@ impl GenerationHandler {
         }
     }
 
-    /// A read of this node's own file has failed.
     fn cannot_read(&mut self, why: String, cx: &mut Context) {
         local_file::note_suspect_blocks(cx);
         match local_file::bad_from(cx) {
@@ -177,9 +173,7 @@ impl GenerationHandler {
         let Some((_, generation, name)) = self.opening_old.take() else { return };
         self.unopened_old.take_if(|unopened| *unopened == name);
         match result {
-            Ok(JobOutcome::Opened(opened)) => {
-                cx.file.keep_old(generation, opened.shelf);
-            }
+            Ok(JobOutcome::Opened(opened)) => cx.file.keep_old(generation, opened.shelf),
             Ok(_) => {}
             Err(error) => {
                 slog::warn!(cx.log, "an older generation can't be served";
@@ -188,9 +182,7 @@ impl GenerationHandler {
             }
         }
     }
-}
 
-impl GenerationHandler {
     /// Begins or continues a rebase if this node's file is not the current one.
     pub fn poll_rebase(&mut self, cx: &mut Context) {
         if members::is_witness(cx) {
@@ -203,22 +195,19 @@ impl GenerationHandler {
             Some(RebaseStage::Failed { at, .. }) if cx.now.since_ms(*at) >= REBASE_AGAIN_MS => {
                 self.rebase = None
             }
-            Some(RebaseStage::Damaged { since }) => {
-                let since = *since;
-                return self.poll_damaged(since, cx);
-            }
+            Some(RebaseStage::Damaged { since }) => return self.poll_damaged(*since, cx),
             Some(_) => return,
             None => {}
         }
         let Some(current) = cx.control.generation().cloned() else { return };
         let ours = cx.file.generation();
-        let waiting = cx.file.cutting()
+        let is_file_busy = cx.file.cutting()
             || self.tail_fetch.is_some()
             || cx.file.durable().seq != cx.file.tip().seq;
         if local_file::is_current_file(cx) {
             return self.tidy_partials(cx);
         }
-        if waiting || cx.voter.quarantined().is_some() {
+        if is_file_busy || cx.voter.quarantined().is_some() {
             return;
         }
         if ours > current.number && !is_past_rescue(cx) {
@@ -233,9 +222,9 @@ impl GenerationHandler {
         // After a rescue without a Raft log, it is not known at which transaction the pack marked.
         let next = next.filter(|record| record.pack_seq.0 > 0 || cx.control.rescues().is_empty());
         let can_build = ours < current.number && descends(ours, cx);
-        match next.filter(|_| can_build && !mutant!(NeedlessCopy)) {
-            Some(record) => self.step_to(record, cx),
-            None => self.fetch_base(current, cx),
+        match next {
+            Some(record) if can_build && !mutant!(NeedlessCopy) => self.step_to(record, cx),
+            _ => self.fetch_base(current, cx),
         }
     }
 
@@ -281,9 +270,8 @@ impl GenerationHandler {
         record: &GenerationRecord,
         cx: &mut Context,
     ) -> Option<NewBaseStage> {
-        let Some(source) =
-            cx.control.restore_of(record.number).and_then(|restore| restore.source.clone())
-        else {
+        let restore = cx.control.restore_of(record.number);
+        let Some(source) = restore.and_then(|restore| restore.source.clone()) else {
             return Some(NewBaseStage::begin(record.number, record.pack_seq, record.cut_seq, cx));
         };
         let is_first_try = self.restore_tried.replace(record.number) != Some(record.number);
@@ -298,6 +286,8 @@ impl GenerationHandler {
     ) {
         let making = self.rebase.take_if(|rebase| matches!(rebase, RebaseStage::Making { .. }));
         let Some(RebaseStage::Making { base, record }) = making else { return };
+        let is_early =
+            cx.control.generation().is_some_and(|current| current.number < record.number);
         match step(base, &record, cx) {
             BaseStepOutcome::Pending(NewBaseStage::Built { file, built }) => {
                 if built.base_hash != record.base_hash {
@@ -312,14 +302,7 @@ impl GenerationHandler {
             BaseStepOutcome::Pending(base) => {
                 self.rebase = Some(RebaseStage::Making { base, record })
             }
-            BaseStepOutcome::Open { shelf, .. }
-                if cx
-                    .control
-                    .generation()
-                    .is_some_and(|current| current.number < record.number) =>
-            {
-                self.on_fetched_early(*shelf, cx)
-            }
+            BaseStepOutcome::Open { shelf, .. } if is_early => self.on_fetched_early(*shelf, cx),
             BaseStepOutcome::Open { shelf, removed } => {
                 self.rebase_onto(*shelf, record, removed, cx)
             }
@@ -328,7 +311,9 @@ impl GenerationHandler {
                 if let Some(lister) = lister {
                     self.on_base_wrong(&record, lister, cx);
                 }
-                self.restore_tried.take_if(|_| why.failed_output().is_some());
+                if why.failed_output().is_some() {
+                    self.restore_tried = None;
+                }
                 self.cannot_rebase(why.to_string(), cx);
             }
         }
@@ -354,12 +339,10 @@ impl GenerationHandler {
         if shares_cut {
             cx.file.commit_to(record.cut_seq);
             let lacking = cx.file.tip().offset - at_cut.map_or(0, |tip| tip.offset);
-            let elected = cx
-                .control
-                .generation()
-                .is_some_and(|current| current.base_hash == record.base_hash);
+            let current = cx.control.generation();
+            let is_elected = current.is_some_and(|current| current.base_hash == record.base_hash);
             let at_once = lacking <= local_file::at_once_bytes(cx) || mutant!(TailLeftOut);
-            if !at_once && elected && cx.file.next().is_none() {
+            if !at_once && is_elected && cx.file.next().is_none() {
                 // This takes several steps, as if the generation was built during the pack and was not ready at the
                 // switch.
                 cx.file.begin_next(NextGenerationFile::new(base, removed, cx.now));
@@ -372,8 +355,9 @@ impl GenerationHandler {
                 let why = format!("can't read our own file after seq {}", base.tip().seq);
                 return self.cannot_read(why, cx);
             }
-            let tail = tail.filter(|_| !mutant!(TailLeftOut));
-            if let Some((tip, offset, blob)) = tail {
+            if let Some((tip, offset, blob)) = tail
+                && !mutant!(TailLeftOut)
+            {
                 let work = DiskTask::Append { file: base.file(), offset, bytes: blob };
                 cx.disk(DiskTaskPurpose::AppendNext { generation: base.generation(), tip }, work);
             }
@@ -389,9 +373,7 @@ impl GenerationHandler {
         let rebased = RebasedFile { shelf: base, durable, removed, built, shares_cut };
         cx.emit(Event::Rebased(Box::new(rebased)));
     }
-}
 
-impl GenerationHandler {
     /// Continues to re-chain into a generation that was elected before this node was ready. If the current file cannot
     /// be read, re-chaining makes no progress, and a normal rebase begins instead.
     pub fn poll_late_flip(&mut self, cx: &mut Context) {

@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::{Generation, Now};
 
-/// The window over which the rate of progress is measured.
 const RATE_WINDOW_MS: u64 = 5000;
 const RATE_SAMPLE_MS: u64 = 250;
 /// The methods of a rebase. A rebase that uses several of them counts as the one that comes last in this list.
@@ -67,7 +66,6 @@ impl RebaseRecord {
     }
 }
 
-/// The method's index in `METHODS`.
 fn place(method: RebaseMethod) -> usize {
     match method {
         RebaseMethod::NoMethod | RebaseMethod::Local => 0,
@@ -80,25 +78,22 @@ impl RebaseStats {
     /// Records that the rebase to `generation` uses `method`. A rebase that fetches transactions before it builds
     /// counts as a tail fetch.
     pub fn begin(&mut self, method: RebaseMethod, generation: Generation, now: Now) {
-        match &mut self.run {
-            Some(run) if run.generation == generation => {
-                if place(method) > place(run.method) {
-                    run.method = method;
-                }
+        if let Some(run) = self.run.as_mut().filter(|run| run.generation == generation) {
+            if place(method) > place(run.method) {
+                run.method = method;
             }
-            _ => {
-                self.run = Some(RebaseRecord {
-                    method,
-                    generation,
-                    since: now,
-                    bytes: 0,
-                    doing: "",
-                    done: 0,
-                    total: 0,
-                    samples: VecDeque::new(),
-                });
-            }
+            return;
         }
+        self.run = Some(RebaseRecord {
+            method,
+            generation,
+            since: now,
+            bytes: 0,
+            doing: "",
+            done: 0,
+            total: 0,
+            samples: VecDeque::new(),
+        });
     }
 
     /// Sets the present activity, and its progress in bytes.
@@ -120,7 +115,6 @@ impl RebaseStats {
         run.sample(now);
     }
 
-    /// Counts bytes of file data that were received.
     pub fn took(&mut self, bytes: u64) {
         let Some(run) = &mut self.run else { return };
         run.bytes += bytes;
@@ -132,12 +126,10 @@ impl RebaseStats {
         self.reused_bytes += bytes;
     }
 
-    /// Counts bytes from another node that did not match their hash.
     pub fn refused(&mut self, bytes: u64) {
         self.refused_bytes += bytes;
     }
 
-    /// Counts bytes of file data that were sent to another node.
     pub fn gave(&mut self, bytes: u64) {
         self.given_bytes += bytes;
     }

@@ -13,7 +13,6 @@ use crate::types::Now;
 
 /// The space of a removed file is expected to be free after this time at the latest.
 const FREED_WITHIN_MS: u64 = 30_000;
-/// The number of released files that a node reports.
 const REPORTED_MAX: usize = 8;
 
 /// Files that were removed, and whose space the disk does not show as free yet.
@@ -57,7 +56,6 @@ impl OldFiles {
         self.pending.map_or(0, |pending| pending.bytes)
     }
 
-    /// Remembers that `bytes` are about to become free.
     pub(super) fn expect_space(&mut self, bytes: u64, cx: &Context) {
         let Some(free_bytes_min) = cx.file.free_bytes() else { return };
         let bytes = bytes + self.pending_bytes();
@@ -100,12 +98,12 @@ impl OldFiles {
             expected += file.bytes;
             names.push(file.name.clone());
         }
-        let gone = Vec::from_iter(self.files.extract_if(.., |file| names.contains(&file.name)));
-        for file in &gone {
+        let removed = Vec::from_iter(self.files.extract_if(.., |file| names.contains(&file.name)));
+        for file in &removed {
             self.report_release(file, needed, cx);
         }
-        if !gone.is_empty() {
-            self.remove(gone, cx);
+        if !removed.is_empty() {
+            self.remove(removed, cx);
         }
         expected >= needed
     }
@@ -117,14 +115,14 @@ impl OldFiles {
         };
         // On a disk that has lost data, an older file may be the only copy of it.
         let is_sound = cx.voter.quarantined().is_none() && cx.voter.recovering().is_none();
-        let may_go = |file: &&RetainedFile| match file.class {
+        let may_remove = |file: &&RetainedFile| match file.class {
             None => false,
             Some(_) if is_source(file) || !is_sound => false,
             Some(_) if mutant!(OldFileNotReleased) => false,
             Some(RetentionClass::Spare) => true,
             Some(_) => need != SpaceNeed::Reserve,
         };
-        self.files.iter().filter(may_go).collect()
+        self.files.iter().filter(may_remove).collect()
     }
 
     fn report_release(&mut self, file: &RetainedFile, needed: u64, cx: &Context) {

@@ -190,12 +190,12 @@ impl SpaceWatch {
             return SpaceReport { is_measuring: may_be_low, ..SpaceReport::default() };
         };
         let facts = SpaceFacts { live_bytes: marked.live_bytes, ..facts };
-        let helps =
+        let is_worthwhile =
             marked.gain_bytes() >= facts.gain_needed_bytes() || mutant!(UselessPackRepeated);
         let has_settled = self.busy.is_due(SPACE_SETTLES_MS, cx.now);
         let was_outgrown = self.report.is_some_and(|report| report.is_outgrown);
         SpaceReport {
-            is_pack_due: facts.is_low() && helps,
+            is_pack_due: facts.is_low() && is_worthwhile,
             is_outgrown: facts.is_outgrown() && (has_settled || was_outgrown),
             is_measuring: !has_settled,
             growth_bytes_per_day: 0,

@@ -45,16 +45,15 @@ pub enum TailFetchGoal {
     OldTail { until: Seq, chain: Chain },
 }
 
-/// The stage that a tail fetch has reached.
 #[derive(Serialize, Deserialize)]
 enum TailFetchStage {
     /// Asking for the common point, or whether the peer has the file.
     Probing {
-        asked: Option<Now>,
+        sent_at: Option<Now>,
         points: Vec<Tip>,
     },
     Fetching {
-        asked: Option<Now>,
+        sent_at: Option<Now>,
     },
     /// The disk is writing what was fetched. Then the next request follows.
     Writing,
@@ -66,7 +65,6 @@ enum TailFetchStage {
     },
 }
 
-/// A tail fetch in progress.
 #[derive(Serialize, Deserialize)]
 pub struct TailFetch {
     id: u64,
@@ -75,14 +73,11 @@ pub struct TailFetch {
     base_hash: Chain,
     source: NodeId,
     failed: Vec<NodeId>,
-    /// When the source first reported that it is opening the file.
     opening: Option<Now>,
     stage: TailFetchStage,
     /// The length of the source's file in bytes, according to the source.
     file_len: u64,
-    /// The transaction that is being fetched.
     next: Option<TransactionKey>,
-    /// How many bytes to ask for, and how long the last answer took.
     ask_bytes: u64,
     took_ms: Option<u64>,
 }
@@ -116,10 +111,12 @@ impl TailFetch {
 /// Keeps the data of a late answer, if it still continues this node's file.
 fn keep_fetched(next: &TransactionKey, reply: &pb::FetchReply, cx: &mut Context) -> HandlerResult {
     let ours = (cx.file.generation(), cx.file.base_hash(), cx.file.tip());
-    let offset = reply.offset.checked_sub(next.prev.offset);
-    let of_use = ours == (next.generation, next.base_hash, next.prev)
-        && cx.file.incoming().is_free_for(next);
-    let (Some(offset), Some(len), true) = (offset, next.bytes(), of_use) else { return Ok(()) };
+    if ours != (next.generation, next.base_hash, next.prev) || !cx.file.incoming().is_free_for(next)
+    {
+        return Ok(());
+    }
+    let Some(offset) = reply.offset.checked_sub(next.prev.offset) else { return Ok(()) };
+    let Some(len) = next.bytes() else { return Ok(()) };
     // Data after this transaction is not kept.
     let data_max = len.saturating_sub(offset).min(reply.data.len() as u64) as usize;
     Ok(cx.file.incoming_mut().take(next, offset.min(len), &reply.data[..data_max])?)
@@ -144,7 +141,7 @@ impl GenerationHandler {
             source,
             failed: Vec::new(),
             opening: None,
-            stage: TailFetchStage::Probing { asked: None, points: Vec::new() },
+            stage: TailFetchStage::Probing { sent_at: None, points: Vec::new() },
             file_len: 0,
             next: None,
             ask_bytes: cx.setup.pacing.rate_min.min(u64::from(cx.setup.fetch_bytes)),
@@ -159,13 +156,8 @@ impl GenerationHandler {
         if self.tail_fetch.is_none() {
             slog::info!(cx.log, "fetching what the election's greatest position has";
                 "from" => holder.0, "to" => %floor.tip);
-            self.start_tail_fetch(
-                TailFetchGoal::Floor(floor.tip),
-                floor.generation,
-                floor.base_hash,
-                holder,
-                cx,
-            );
+            let goal = TailFetchGoal::Floor(floor.tip);
+            self.start_tail_fetch(goal, floor.generation, floor.base_hash, holder, cx);
         }
         self.poll_tail_fetch(cx);
     }
@@ -191,16 +183,16 @@ impl GenerationHandler {
         }
         let now = cx.now;
         let Some(fetch) = &mut self.tail_fetch else { return };
-        let asked = match &fetch.stage {
-            TailFetchStage::Probing { asked, .. } | TailFetchStage::Fetching { asked } => *asked,
+        let sent_at = match &fetch.stage {
+            TailFetchStage::Probing { sent_at, .. } | TailFetchStage::Fetching { sent_at } => *sent_at,
             TailFetchStage::Writing => return,
             TailFetchStage::Resting { since, ms } if now.since_ms(*since) < *ms => return,
             TailFetchStage::Resting { .. } => {
-                fetch.stage = TailFetchStage::Probing { asked: None, points: Vec::new() };
+                fetch.stage = TailFetchStage::Probing { sent_at: None, points: Vec::new() };
                 None
             }
         };
-        match asked {
+        match sent_at {
             None => self.ask_source(cx),
             Some(at) if now.since_ms(at) >= fetch.patience_ms(cx.setup.pacing.rate_min) => {
                 self.next_source(cx)
@@ -220,13 +212,12 @@ impl GenerationHandler {
         }
     }
 
-    /// Continues after the disk has finished a task.
     pub fn continue_tail(&mut self, cx: &mut Context) {
         if let Some(fetch) = &mut self.tail_fetch
             && matches!(fetch.stage, TailFetchStage::Writing)
             && cx.file.durable().seq == cx.file.tip().seq
         {
-            fetch.stage = TailFetchStage::Probing { asked: None, points: Vec::new() };
+            fetch.stage = TailFetchStage::Probing { sent_at: None, points: Vec::new() };
             self.poll_tail_fetch(cx);
         }
     }
@@ -237,48 +228,45 @@ impl GenerationHandler {
         let tip = cx.file.tip();
         let Some(fetch) = &mut self.tail_fetch else { return };
         let base_hash = wire::put_chain(fetch.base_hash);
-        let id = fetch.id;
-        let source = fetch.source;
+        let TailFetch { id, source, .. } = *fetch;
         let generation = fetch.generation.0;
-        let question = match &mut fetch.stage {
-            TailFetchStage::Probing { asked, points } => {
-                *asked = Some(now);
+        let request = match &mut fetch.stage {
+            TailFetchStage::Probing { sent_at, points } => {
+                *sent_at = Some(now);
                 if points.is_empty() {
                     *points = coarse;
                 }
                 let points = wire::put_tips(points);
                 Kind::Probe(pb::Probe { id, generation, base_hash, points })
             }
-            TailFetchStage::Fetching { asked } => {
-                *asked = Some(now);
-                let here = fetch.next.as_ref().map_or(0, |next| cx.file.incoming().has(next));
-                let offset = tip.offset + here;
+            TailFetchStage::Fetching { sent_at } => {
+                *sent_at = Some(now);
+                let received = fetch.next.as_ref().map_or(0, |next| cx.file.incoming().has(next));
+                let offset = tip.offset + received;
                 let len = fetch.ask_bytes as u32;
                 Kind::Fetch(pb::Fetch { id, generation, base_hash, offset, len })
             }
             TailFetchStage::Writing | TailFetchStage::Resting { .. } => return,
         };
-        cx.send(source, question);
+        cx.send(source, request);
     }
 
     /// Tries the next source, because the present one does not have what is needed or does not answer.
     fn next_source(&mut self, cx: &mut Context) {
-        let me = cx.setup.id;
-        let others: Vec<NodeId> =
-            cx.control.data_members().map(|member| member.id).filter(|id| *id != me).collect();
-        let now = cx.now;
         let Some(fetch) = &mut self.tail_fetch else { return };
         if let TailFetchGoal::Floor(_) = fetch.goal {
             // Only the source is known to have the floor. If the source is dead, the election ends by its own timeout.
-            fetch.stage = TailFetchStage::Resting { since: now, ms: ASK_HOLDER_AGAIN_MS };
+            fetch.stage = TailFetchStage::Resting { since: cx.now, ms: ASK_HOLDER_AGAIN_MS };
             return;
         }
         fetch.failed.push(fetch.source);
-        match others.iter().find(|id| !fetch.failed.contains(id)) {
+        let is_untried = |id: &NodeId| *id != cx.setup.id && !fetch.failed.contains(id);
+        let untried = cx.control.data_members().map(|member| member.id).find(is_untried);
+        match untried {
             Some(next) => {
-                fetch.source = *next;
+                fetch.source = next;
                 fetch.opening = None;
-                fetch.stage = TailFetchStage::Probing { asked: None, points: Vec::new() };
+                fetch.stage = TailFetchStage::Probing { sent_at: None, points: Vec::new() };
                 self.ask_source(cx);
             }
             None => {
@@ -311,41 +299,41 @@ impl GenerationHandler {
             self.on_block(from, reply.offset, reply.data, cx);
             return Ok(());
         }
-        if self.late_fetch.as_ref().is_some_and(|late| (late.id, late.source) == (reply.id, from)) {
-            let next = self.late_fetch.take().expect("just seen").next;
-            return keep_fetched(&next, &reply, cx);
+        if let Some(late) =
+            self.late_fetch.take_if(|late| (late.id, late.source) == (reply.id, from))
+        {
+            return keep_fetched(&late.next, &reply, cx);
         }
         let Some(fetch) = &mut self.tail_fetch else { return Ok(()) };
-        let Some(next) = fetch.next.filter(|_| (fetch.id, fetch.source) == (reply.id, from)) else {
-            return Ok(());
+        let next = match fetch.next {
+            Some(next) if (fetch.id, fetch.source) == (reply.id, from) => next,
+            _ => return Ok(()),
         };
         let wanted = next.prev.offset + cx.file.incoming().has(&next);
-        let TailFetchStage::Fetching { asked } = &mut fetch.stage else {
+        let TailFetchStage::Fetching { sent_at } = &mut fetch.stage else {
             // This node has stopped waiting for this answer.
             return keep_fetched(&next, &reply, cx);
         };
         if reply.offset != wanted {
             return Ok(());
         }
-        let asked = asked.take();
+        let after_ms = sent_at.take().map_or(0, |at| cx.now.since_ms(at));
         if reply.data.is_empty() {
             self.next_source(cx);
             return Ok(());
         }
-        let after_ms = asked.map_or(0, |asked| cx.now.since_ms(asked));
         fetch.answered(after_ms, u64::from(cx.setup.fetch_bytes));
         let bytes = reply.data.len() as u64;
-        let total = fetch.file_len;
         let goal = fetch.goal;
         cx.file.count_fetched(bytes);
         if let TailFetchGoal::OldTail { .. } = goal {
             self.rebase_stats.took(bytes);
-            self.rebase_stats.at("fetch", wanted, total, cx.now);
+            self.rebase_stats.at("fetch", wanted, fetch.file_len, cx.now);
         }
-        let mut here = cx.file.incoming_mut().take_out(&next);
-        here.extend_from_slice(&reply.data);
-        if next.bytes().is_some_and(|len| (here.len() as u64) < len) {
-            cx.file.incoming_mut().put_back(&next, here);
+        let mut received = cx.file.incoming_mut().take_out(&next);
+        received.extend_from_slice(&reply.data);
+        if next.bytes().is_some_and(|len| (received.len() as u64) < len) {
+            cx.file.incoming_mut().put_back(&next, received);
             self.poll_tail_fetch(cx);
             return Ok(());
         }
@@ -353,7 +341,7 @@ impl GenerationHandler {
             TailFetchGoal::Floor(tip) => tip.seq,
             TailFetchGoal::OldTail { until, .. } => until,
         };
-        self.take_fetched(Bytes::from(here), until, cx)
+        self.take_fetched(Bytes::from(received), until, cx)
     }
 
     /// Begins to fetch the source's transaction `next`, which follows `point`, this node's tip.
@@ -365,19 +353,18 @@ impl GenerationHandler {
         cx: &mut Context,
     ) -> HandlerResult {
         let Some(fetch) = &mut self.tail_fetch else { return Ok(()) };
-        let Some(next) = next.filter(|_| point == cx.file.tip()) else {
+        if next.is_none() || point != cx.file.tip() {
             // The next transaction is not on the source's disk yet.
             self.next_source(cx);
             return Ok(());
-        };
-        let end = wire::tip("next", Some(next))?;
-        let generation = fetch.generation;
-        let base_hash = fetch.base_hash;
+        }
+        let end = wire::tip("next", next)?;
+        let TailFetch { generation, base_hash, .. } = *fetch;
         let next = TransactionKey { generation, base_hash, prev: point, end };
-        let len = next.bytes().filter(|_| end.offset <= fetch.file_len);
+        let len = if end.offset <= fetch.file_len { next.bytes() } else { None };
         let len = len.ok_or_else(|| format!("node {from} has {end} after {point}"))?;
         fetch.next = Some(next);
-        fetch.stage = TailFetchStage::Fetching { asked: None };
+        fetch.stage = TailFetchStage::Fetching { sent_at: None };
         // The whole transaction may already be here, from appends or from an earlier fetch.
         if cx.file.incoming().has(&next) == len {
             let whole = cx.file.incoming_mut().take_out(&next);
@@ -432,10 +419,6 @@ impl GenerationHandler {
         local_file::write_appended(offset, data.slice(..len), cx);
         Ok(())
     }
-}
-
-impl GenerationHandler {
-    // ---- answers ----
 
     /// A peer has said whether it has the file, for a tail fetch or for a base fetch.
     pub fn on_probe_reply(
@@ -461,7 +444,7 @@ impl GenerationHandler {
             return Ok(());
         }
         fetch.opening = None;
-        let Some(point) = reply.r#match.as_ref() else {
+        let Some(point) = &reply.r#match else {
             return bad(format!(
                 "node {from} has this generation, but no common point with this node"
             ));
@@ -474,28 +457,27 @@ impl GenerationHandler {
         }
         let mismatch = match reply.newer_mismatch.as_ref() {
             None => Seq(0),
-            shown => {
-                let mismatch = wire::tip("newer mismatch", shown)?;
+            reported => {
+                let mismatch = wire::tip("newer mismatch", reported)?;
                 if !cx.file.shelf().find(&mismatch)? {
                     return Ok(()); // the answer is about an earlier state of this file
                 }
                 mismatch.seq
             }
         };
-        let now = cx.now;
         if mismatch == Seq(0) || point == cx.file.tip() {
             self.fetch_after(from, point, reply.next.as_ref(), cx)?;
         } else if mismatch > point.seq.next() {
             let points = cx.file.tips_at(&points::fine(point.seq, mismatch));
-            if let Some(fetch) = &mut self.tail_fetch {
-                fetch.stage = TailFetchStage::Probing { asked: None, points };
-            }
+            fetch.stage = TailFetchStage::Probing { sent_at: None, points };
             self.poll_tail_fetch(cx);
         } else if !cx.file.cutting() {
-            if let Some(fetch) = &mut self.tail_fetch {
-                fetch.stage = TailFetchStage::Writing;
-            }
-            local_file::cut_back(point, &format!("what node {from} has, at {}", now.wall_us), cx);
+            fetch.stage = TailFetchStage::Writing;
+            local_file::cut_back(
+                point,
+                &format!("what node {from} has, at {}", cx.now.wall_us),
+                cx,
+            );
         }
         Ok(())
     }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::delays::{ROOT_HOLDER_SILENT_MS, RetryTimer};
 use crate::node::state::{Context, consensus, peers};
-use crate::types::{BootId, Now};
+use crate::types::{BootId, NodeId, Now};
 
 /// A proxy is forgotten after this many consecutive checks have not found it. Counting checks instead of time leaves
 /// out periods in which this node is suspended or has no master.
@@ -28,6 +28,20 @@ pub struct DeadProxyDetector {
     blocker: Option<(BootId, Now)>,
 }
 
+fn heard_peers(cx: &Context) -> impl Iterator<Item = NodeId> {
+    let members = cx.control.members().map(|member| member.id);
+    members.filter(|id| *id != cx.setup.id && peers::is_heard(*id, cx))
+}
+
+/// The proxies that follow any node that this node hears, and then `own`.
+pub(super) fn reported_proxies<'a>(
+    own: &'a [ProxyReport],
+    cx: &'a Context,
+) -> impl Iterator<Item = &'a ProxyReport> {
+    let beats = heard_peers(cx).filter_map(|id| cx.peers.health().beat(id));
+    beats.flat_map(|beat| &beat.report().proxies).chain(own)
+}
+
 impl DeadProxyDetector {
     pub fn is_due(&mut self, cx: &Context) -> bool {
         self.checked.take(cx.setup.timing.proxy_forgotten_ms / MISSED_CHECKS_MAX, cx.now)
@@ -36,15 +50,8 @@ impl DeadProxyDetector {
     /// Forgets `blocker`, the proxy that holds the oid of the missing root object, if it stays silent. `own`: the
     /// proxies that use this node.
     pub fn poll_root(&mut self, blocker: Option<BootId>, own: &[ProxyReport], cx: &mut Context) {
-        let is_silent = |proxy: &BootId| {
-            let others = cx.control.members().map(|member| member.id);
-            let heard = others.filter(|id| *id != cx.setup.id && peers::is_heard(*id, cx));
-            let beats = heard.filter_map(|id| cx.peers.health().beat(id));
-            beats
-                .flat_map(|beat| &beat.report().proxies)
-                .chain(own)
-                .all(|report| report.id != proxy.0)
-        };
+        let is_silent =
+            |proxy: &BootId| reported_proxies(own, cx).all(|report| report.id != proxy.0);
         self.blocker = blocker.filter(is_silent).map(|proxy| {
             self.blocker.filter(|(before, _)| *before == proxy).unwrap_or((proxy, cx.now))
         });
@@ -55,32 +62,26 @@ impl DeadProxyDetector {
         {
             slog::info!(cx.log, "forgetting a silent proxy that holds the oid of the missing root";
                 "id" => format!("{:016x}", proxy.0));
-            consensus::propose(
-                Kind::ProxyForgotten(ProxyForgotten { proxy: proxy.0, enrolled }),
-                cx,
-            );
+            let forgotten = ProxyForgotten { proxy: proxy.0, enrolled };
+            consensus::propose(Kind::ProxyForgotten(forgotten), cx);
         }
     }
 
     /// Counts one check; the master forgets proxies that have missed too many. `own`: the proxies that use this node.
     pub fn poll(&mut self, own: &[ProxyReport], cx: &mut Context) {
         let me = cx.setup.id;
-        let heard = cx
-            .control
-            .members()
-            .map(|member| member.id)
-            .filter(|id| *id != me && peers::is_heard(*id, cx));
-        let heard: Vec<_> = heard.collect();
         let master = peers::followed_master(cx).map(|(_, id)| id);
         let voters = cx.control.raft_voters();
-        let present = voters.iter().filter(|id| **id == me || heard.contains(id)).count();
+        let present = voters
+            .iter()
+            .filter(|id| **id == me || heard_peers(cx).any(|peer| peer == **id))
+            .count();
         if master.is_none() || 2 * present <= voters.len() {
             return;
         }
         let missed = |(id, _)| (id, self.missed.get(&id).map_or(1, |count| count + 1));
         self.missed = cx.control.proxies().map(missed).collect();
-        let beats = heard.iter().filter_map(|id| cx.peers.health().beat(*id));
-        for proxy in beats.flat_map(|beat| &beat.report().proxies).chain(own) {
+        for proxy in reported_proxies(own, cx) {
             self.missed.remove(&BootId(proxy.id));
         }
         let is_gone = |id| master == Some(me) && self.missed.get(&id) > Some(&MISSED_CHECKS_MAX);

@@ -30,11 +30,8 @@ const LOADED_BYTES_MAX: usize = 1 << 20;
 
 /// The newest transaction that proxies may see. With durability `local`, the master shows more to its own clients.
 pub fn newest(cx: &Context) -> Seq {
-    if mutant!(ProxyFedUncommitted) {
-        cx.file.shelf().indexed()
-    } else {
-        cx.file.shelf().indexed().min(cx.file.committed())
-    }
+    let visible = cx.file.shelf().indexed();
+    if !mutant!(ProxyFedUncommitted) { visible.min(cx.file.committed()) } else { visible }
 }
 
 /// This node's last change of the generation.
@@ -48,13 +45,9 @@ pub struct LastGenerationFlip {
 
 impl LastGenerationFlip {
     pub fn new(from: Generation, removed: &RoaringTreemap, cx: &Context) -> LastGenerationFlip {
-        let none = RoaringTreemap::new();
-        let removed = if mutant!(ProxyNotToldOfPack) { &none } else { removed };
-        LastGenerationFlip {
-            from,
-            at: newest(cx).max(cx.file.shelf().cut()),
-            removed: put_oid_set(removed),
-        }
+        let removed = if !mutant!(ProxyNotToldOfPack) { removed } else { &RoaringTreemap::new() };
+        let at = newest(cx).max(cx.file.shelf().cut());
+        LastGenerationFlip { from, at, removed: put_oid_set(removed) }
     }
 }
 
@@ -183,20 +176,11 @@ impl ProxyFeedSender {
                 if generation == shelf.generation() && shelf.knows_state(at) =>
             {
                 self.sent_bytes += rest.len() as u64;
-                let objects = vec![pb::Version {
-                    record: rest,
-                    current: shelf.is_unchanged(Oid(load.oids[0]), at, self.seq),
-                }];
-                self.send(
-                    Kind::Loaded(pb::Loaded {
-                        id: load.id,
-                        seq: at.0,
-                        objects,
-                        offset,
-                        ..Default::default()
-                    }),
-                    cx,
-                );
+                let current = shelf.is_unchanged(Oid(load.oids[0]), at, self.seq);
+                let objects = vec![pb::Version { record: rest, current }];
+                let loaded =
+                    pb::Loaded { id: load.id, seq: at.0, objects, offset, ..Default::default() };
+                self.send(Kind::Loaded(loaded), cx);
             }
             // It is no longer known whether the record is current, so the load is answered again from the beginning.
             Some(NextRecordPart::End(long)) => self.loads.push_front(long.load),
@@ -213,10 +197,8 @@ impl ProxyFeedSender {
             end = end.min(flip.at);
             if self.seq >= end {
                 self.generation = cx.file.generation();
-                feed.packed = Some(pb::Packed {
-                    generation: self.generation.0,
-                    removed: flip.removed.clone(),
-                });
+                let removed = flip.removed.clone();
+                feed.packed = Some(pb::Packed { generation: self.generation.0, removed });
             }
         }
         let mut count = 0;
@@ -251,22 +233,16 @@ impl ProxyFeedSender {
             match found.map_err(|error| cx.damage.unread(shelf.generation(), &error)) {
                 Ok(Some(Some(rest))) if self.pieces.is_long(&rest) => {
                     if loaded.objects.is_empty() {
-                        return self.pieces.add(LongRecord {
-                            load,
-                            generation: shelf.generation(),
-                            at,
-                            rest,
-                            offset: 0,
-                        });
+                        let generation = shelf.generation();
+                        let long = LongRecord { load, generation, at, rest, offset: 0 };
+                        return self.pieces.add(long);
                     }
                 }
                 Ok(record) => {
                     let record = record.expect("the state is known").unwrap_or_default();
                     bytes += record.len();
-                    loaded.objects.push(pb::Version {
-                        record,
-                        current: shelf.is_unchanged(oid, at, self.seq),
-                    });
+                    let current = shelf.is_unchanged(oid, at, self.seq);
+                    loaded.objects.push(pb::Version { record, current });
                     if bytes < LOADED_BYTES_MAX {
                         continue;
                     }

@@ -16,7 +16,6 @@ use crate::node::state::{Action, Context, HandlerResult, bad, peers, voter};
 use crate::replication::requests::{self, ReplyEnvelope, RequestEnvelope};
 use crate::types::{BootId, CommitId, ConnId, LinkId, Seq};
 
-/// A proxy that follows this node.
 #[derive(Serialize, Deserialize)]
 pub struct FollowingProxy {
     link: LinkId,
@@ -25,9 +24,7 @@ pub struct FollowingProxy {
     enrolled: u64,
     name: String,
     clients: u64,
-    /// Recent commits and conflicts.
     outcomes: (u64, u64),
-    /// The name in the proxy's certificate, and when the certificate expires.
     certificate: (String, u64),
     feed: ProxyFeedSender,
     claim: Option<ProxyClaimedPosition>,
@@ -78,7 +75,6 @@ impl FollowingProxy {
         self.outcomes
     }
 
-    /// The oldest state that the proxy may still read.
     pub fn oldest(&self) -> Option<Seq> {
         self.feed.oldest()
     }
@@ -86,6 +82,10 @@ impl FollowingProxy {
     /// Whether the proxy's present position is known to be in this history.
     pub fn is_proved(&self) -> bool {
         self.proof == PositionVerdict::Proved
+    }
+
+    fn unverified_claim(&self) -> Option<ProxyClaimedPosition> {
+        if self.proof == PositionVerdict::Pending { self.claim } else { None }
     }
 
     pub fn report(&self) -> ProxyReport {
@@ -103,14 +103,12 @@ impl FollowingProxy {
 
     pub fn on_ping(&mut self, ping: &Ping) {
         self.clients = ping.clients;
-        self.certificate = (
-            ping.certificate_name.chars().take(super::NAME_MAX).collect(),
-            ping.certificate_expires_s,
-        );
+        let name = ping.certificate_name.chars().take(super::NAME_MAX).collect();
+        self.certificate = (name, ping.certificate_expires_s);
         self.outcomes = (ping.recent_commits, ping.recent_conflicts);
         self.feed.on_ping(ping);
-        let has_left_it = self.claim.is_some_and(|claim| ping.oldest_seq > claim.seq.0);
-        if self.proof == PositionVerdict::Unproved && has_left_it {
+        let is_past_claim = self.claim.is_some_and(|claim| ping.oldest_seq > claim.seq.0);
+        if self.proof == PositionVerdict::Unproved && is_past_claim {
             self.proof = PositionVerdict::Proved;
         }
     }
@@ -135,7 +133,7 @@ impl FollowingProxy {
         if cx.control.enrolled(self.proxy) != Some(self.enrolled) {
             return false;
         }
-        if let Some(claim) = self.claim.filter(|_| self.proof == PositionVerdict::Pending) {
+        if let Some(claim) = self.unverified_claim() {
             self.verify_position(claim, is_known, cx);
         }
         // Loads need no master, as long as the position does not change.
@@ -166,17 +164,18 @@ impl FollowingProxy {
     }
 
     pub fn pass_register(&self, mut register: pb::Register, cx: &mut Context) -> HandlerResult {
-        let is_own = |said: &&mut pb::Enrollment| said.incarnation == self.incarnation;
-        let Some(said) = register.proxy.as_mut().filter(is_own) else {
-            return bad("it registers under the identity of another proxy");
+        let enrollment = match &mut register.proxy {
+            Some(enrollment)
+                if (register.boot, enrollment.incarnation) == (self.proxy.0, self.incarnation) =>
+            {
+                enrollment
+            }
+            _ => return bad("it registers under the identity of another proxy"),
         };
-        if register.boot != self.proxy.0 {
-            return bad("it registers under the identity of another proxy");
-        }
-        said.leaves |= self.proof == PositionVerdict::Lost;
-        if let Some(claim) = self.claim.filter(|_| self.proof == PositionVerdict::Pending) {
-            said.seq = claim.seq.0;
-            said.generation = claim.generation.0;
+        enrollment.leaves |= self.proof == PositionVerdict::Lost;
+        if let Some(claim) = self.unverified_claim() {
+            enrollment.seq = claim.seq.0;
+            enrollment.generation = claim.generation.0;
         }
         if let Some((_, master)) =
             peers::followed_master(cx).filter(|(epoch, _)| epoch.0 == register.epoch)

@@ -35,11 +35,8 @@ use crate::replication::requests::{self, ReplyEnvelope};
 use crate::shelf::UncachedReadResult;
 use crate::types::{BootId, ConnId, Generation, LinkId, NodeId, Now, Seq};
 
-/// Greatest number of characters in the name that a proxy gives itself.
 const NAME_MAX: usize = 64;
-/// A report names at most this many proxies of other clusters.
 const STRAYS_MAX: usize = 16;
-/// A report names at most this many proxies that cannot serve.
 const TROUBLES_MAX: usize = 16;
 const PONG_EVERY_US: u64 = PING_EVERY_MS * 1500;
 /// While a long message arrives, the proxy's pings wait behind it. So the node sends a pong unasked at this interval.
@@ -53,7 +50,6 @@ pub struct ConnectedProxies {
     /// What `poll` has last acted on: the state, the newest transaction for proxies, and the last Raft index.
     at_last_poll: (NodeState, Seq, u64),
     due_us: u64,
-    /// The number of disk reads for proxies so far.
     reads: u64,
     expiry: DeadProxyDetector,
     sightings: ProxySightings,
@@ -83,16 +79,14 @@ struct ProxyConnection {
 
 impl ConnectedProxies {
     pub fn on_opened(&mut self, link: LinkId, peer: String, cx: &Context) {
-        let follower = None;
-        let stray = None;
         let opened = ProxyConnection {
             peer,
             heard: cx.now,
             pong_due_us: 0,
-            follower,
+            follower: None,
             knows_members: false,
             sends_busy: false,
-            stray,
+            stray: None,
             trouble: None,
         };
         self.links.insert(link, opened);
@@ -125,8 +119,9 @@ impl ConnectedProxies {
         };
         match (kind, &mut link.follower) {
             (Kind::Ping(ping), follower) => {
-                follower.take_if(|_| !ping.follows);
-                if let Some(follower) = follower {
+                if !ping.follows {
+                    *follower = None;
+                } else if let Some(follower) = follower {
                     follower.on_ping(&ping);
                 }
                 link.sends_busy = ping.takes_busy && cx.setup.timing.stall_ms.is_some();
@@ -191,14 +186,12 @@ impl ConnectedProxies {
         Some((self.links.get(&link)?.follower.as_ref()?.name(), ping))
     }
 
-    /// Adds the proxies' recent commits and conflicts to those of this node's own clients.
     pub fn add_outcomes(&self, own: (u64, u64)) -> (u64, u64) {
-        let add = |sum: u64, said: u64| sum + said.min(u32::MAX.into());
-        let said = self.followers().map(FollowingProxy::outcomes);
-        said.fold(own, |sum, said| (add(sum.0, said.0), add(sum.1, said.1)))
+        let add = |sum: u64, count: u64| sum + count.min(u32::MAX.into());
+        let reported = self.followers().map(FollowingProxy::outcomes);
+        reported.fold(own, |sum, counts| (add(sum.0, counts.0), add(sum.1, counts.1)))
     }
 
-    /// Whether this read of the disk was made for a proxy.
     pub fn has_asked(&self, read: ConnId) -> bool {
         read.0 >= feed::FIRST_READ
     }
@@ -212,13 +205,15 @@ impl ConnectedProxies {
 
     /// The current file has replaced one of generation `from`. `removed`: the oids removed by the pack, if known.
     pub fn on_flipped(&mut self, from: Generation, removed: Option<&RoaringTreemap>, cx: &Context) {
-        self.flip = removed
-            .filter(|_| cx.control.proxies().len() > 0)
-            .map(|oids| LastGenerationFlip::new(from, oids, cx));
+        self.flip = match removed {
+            Some(oids) if cx.control.proxies().len() > 0 => {
+                Some(LastGenerationFlip::new(from, oids, cx))
+            }
+            _ => None,
+        };
         self.due_us = 0;
     }
 
-    /// The oldest state that a proxy may still read.
     pub fn reads_before(&self) -> Option<Seq> {
         self.followers().filter_map(FollowingProxy::oldest).min()
     }
@@ -242,10 +237,8 @@ impl ConnectedProxies {
             return;
         }
         let state = state(serving, counts, cx);
-        let before = std::mem::replace(
-            &mut self.at_last_poll,
-            (state, feed::newest(cx), cx.control.applied()),
-        );
+        let present = (state, feed::newest(cx), cx.control.applied());
+        let before = std::mem::replace(&mut self.at_last_poll, present);
         if before == self.at_last_poll && cx.now.mono_us < self.due_us {
             return;
         }
@@ -341,10 +334,8 @@ fn state(serving: bool, counts: bool, cx: &Context) -> NodeState {
 
 /// Whether this node's master has heard no majority of the voters for as long as makes a node fail `/ready`.
 fn lacks_majority(cx: &Context) -> bool {
-    let Some(((_, master), elected)) = peers::followed_master(cx).zip(cx.control.mastership())
-    else {
-        return false;
-    };
+    let Some((_, master)) = peers::followed_master(cx) else { return false };
+    let Some(elected) = cx.control.mastership() else { return false };
     let health = cx.peers.health();
     let views = match health.beat(master) {
         _ if master == cx.setup.id => &health.views(cx.now),
@@ -396,7 +387,10 @@ impl ProxyConnection {
         reads: &mut u64,
         cx: &mut Context,
     ) -> bool {
-        let Some(follower) = self.follower.as_mut().filter(|_| state.serves) else { return false };
+        let follower = match &mut self.follower {
+            Some(follower) if state.serves => follower,
+            _ => return false,
+        };
         let has_more = follower.serve(known.contains(&follower.proxy()), flip, reads, cx);
         if follower.is_proved() {
             known.insert(follower.proxy());
@@ -409,8 +403,8 @@ impl ProxyConnection {
     }
 
     /// The name that a proxy gives itself, followed by the peer identity that its connection proves.
-    fn name(&self, said: &str) -> String {
-        let said: String = said.chars().take(NAME_MAX).collect();
-        format!("{} ({})", printable(&said), self.peer)
+    fn name(&self, claimed: &str) -> String {
+        let claimed: String = claimed.chars().take(NAME_MAX).collect();
+        format!("{} ({})", printable(&claimed), self.peer)
     }
 }

@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::{Generation, Seq};
 
-/// At most this many pieces are in flight.
 const WINDOW: u64 = 8;
 /// At most this many pieces are held in memory, plus one more record. Further records are read again in their turn.
 const HELD_MAX: usize = 512;
@@ -28,7 +27,6 @@ pub struct LongRecord {
     pub(super) offset: u64,
 }
 
-/// The next part of a long record to send.
 pub enum NextRecordPart {
     Piece(pb::Piece),
     /// The rest fits into the answer.
@@ -73,9 +71,9 @@ impl LongRecordSender {
         self.put_off.pop_front_if(|_| self.held.is_empty())
     }
 
-    /// The next part to send, if any. `on_their_way`: bytes of records whose arrival the proxy has not confirmed.
-    pub fn next(&mut self, on_their_way: u64) -> Option<NextRecordPart> {
-        let bytes = self.piece_bytes.filter(|bytes| on_their_way < WINDOW * *bytes as u64)?;
+    /// The next part to send, if any. `in_flight_bytes`: bytes of records whose arrival the proxy has not confirmed.
+    pub fn next(&mut self, in_flight_bytes: u64) -> Option<NextRecordPart> {
+        let bytes = self.piece_bytes.filter(|bytes| in_flight_bytes < WINDOW * *bytes as u64)?;
         let long = self.held.front_mut()?;
         if long.rest.len() <= bytes {
             return self.held.pop_front().map(NextRecordPart::End);

@@ -70,8 +70,11 @@ impl ProxyClaimedPosition {
 
     /// Whether this node has another commit id at the position. A pack changes chains after its cut, but not ids.
     fn names_another_commit(&self, shelf: &Shelf) -> bool {
-        let Some(theirs) = self.commit_id.filter(|_| self.seq > shelf.cut()) else { return false };
-        shelf.meta_at(self.seq).is_ok_and(|ours| ours.is_some_and(|ours| ours.commit_id != theirs))
+        let Some(theirs) = self.commit_id else { return false };
+        self.seq > shelf.cut()
+            && shelf
+                .meta_at(self.seq)
+                .is_ok_and(|ours| ours.is_some_and(|ours| ours.commit_id != theirs))
     }
 }
 
@@ -83,9 +86,9 @@ pub fn chain_at(generation: Generation, seq: Seq, cx: &Context) -> Option<Chain>
         let older = cx.file.old().get(&Generation(shelf.generation().0 - 1))?;
         let is_parent = older.tip_at(shelf.cut()).ok()??.chain == shelf.seal().previous_chain;
         // After the cut, the older file may end with transactions that were never committed.
-        let has_it =
+        let has_transaction =
             seq <= shelf.cut() || older.meta_at(seq).ok()?? == shelf.meta_at(seq).ok()??;
-        if !is_parent || !has_it {
+        if !is_parent || !has_transaction {
             return None;
         }
         shelf = older;

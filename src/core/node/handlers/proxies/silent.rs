@@ -7,8 +7,9 @@ use std::collections::BTreeMap;
 use packmaster_proto::control::ProxyReport;
 use serde::{Deserialize, Serialize};
 
+use super::expiry::reported_proxies;
 use crate::delays::RetryTimer;
-use crate::node::state::{Context, peers};
+use crate::node::state::Context;
 use crate::types::{BootId, Now};
 
 const UPDATE_EVERY_MS: u64 = 1000;
@@ -21,7 +22,6 @@ pub struct ProxySightings {
     proxies: BTreeMap<BootId, Sighting>,
     timer: RetryTimer,
     updated: Now,
-    /// The number of enrolled proxies at the last update.
     enrolled: usize,
 }
 
@@ -49,10 +49,7 @@ impl ProxySightings {
 
     /// `own`: the proxies that follow this node.
     pub fn update(&mut self, own: &[ProxyReport], cx: &Context) {
-        let members = cx.control.members().map(|member| member.id);
-        let heard = members.filter(|id| *id != cx.setup.id && peers::is_heard(*id, cx));
-        let beats = heard.filter_map(|id| cx.peers.health().beat(id));
-        for report in beats.flat_map(|beat| &beat.report().proxies).chain(own) {
+        for report in reported_proxies(own, cx) {
             let new = || Sighting { name: report.name.clone(), first: cx.now, last: cx.now };
             self.proxies.entry(BootId(report.id)).or_insert_with(new).last = cx.now;
         }

@@ -28,7 +28,6 @@ pub(super) struct BlockCompareServer {
 #[derive(Serialize, Deserialize)]
 struct ComparisonJob {
     job: u64,
-    /// The id of the request.
     id: u64,
 }
 
@@ -44,11 +43,14 @@ impl FileReconstructor {
         let fits = offset.is_multiple_of(CHECK_BLOCK)
             && len <= COMPARED_BYTES_MAX
             && sums.len() as u64 == 4 * len.div_ceil(CHECK_BLOCK);
-        let Some(end) = offset.checked_add(len).filter(|_| fits) else {
-            return bad(format!(
-                "comparison: {} bytes of checksums for {len} at {offset}",
-                sums.len()
-            ));
+        let end = match offset.checked_add(len) {
+            Some(end) if fits => end,
+            _ => {
+                return bad(format!(
+                    "comparison: {} bytes of checksums for {len} at {offset}",
+                    sums.len()
+                ));
+            }
         };
         let layers = self.layers(Generation(generation), cx);
         let job = start(ReconstructJob::Compare { layers, range: offset..end, sums }, cx);
@@ -58,7 +60,6 @@ impl FileReconstructor {
         Ok(())
     }
 
-    /// The files that hold this node's bytes of `generation`.
     fn layers(&self, generation: Generation, cx: &Context) -> Vec<SetAsidePiece> {
         let whole = |name: &str| SetAsidePiece { offset: 0, name: name.to_owned() };
         let open = cx.file.shelf_of(generation).filter(|shelf| !shelf.is_placeholder());

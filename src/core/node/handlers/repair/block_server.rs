@@ -19,7 +19,6 @@ use crate::replication::wire::{self, WireError};
 use crate::shelf::ShelfError;
 use crate::types::{NodeId, Seq, Tip};
 
-/// Greatest number of bytes in one answer.
 pub const REPAIR_BYTES_MAX: u64 = 64 << 10;
 /// Number of reads for other nodes that run at once. Further requests are answered with "busy", and are repeated.
 const READS_MAX: usize = 2;
@@ -73,8 +72,7 @@ impl BlockRepair {
         request: pb::RepairRequest,
         cx: &mut Context,
     ) -> HandlerResult {
-        let id = request.id;
-        let offset = request.offset;
+        let pb::RepairRequest { id, offset, .. } = request;
         let mut reply = pb::RepairReply { id, offset, ..Default::default() };
         let len = u64::from(request.len);
         if len == 0 || len > REPAIR_BYTES_MAX {
@@ -82,15 +80,15 @@ impl BlockRepair {
         }
         match may_serve_blocks(&request, cx) {
             Ok(name) if self.lending.reads.len() < READS_MAX => {
-                let job = jobs::start_job(
-                    JobPurpose::ServeBlocks,
-                    Job::Read(ReadBlockJob { name, offset, len }),
-                    cx,
-                );
+                let read = Job::Read(ReadBlockJob { name, offset, len });
+                let job = jobs::start_job(JobPurpose::ServeBlocks, read, cx);
                 self.lending.reads.insert(job, (from, reply));
                 return Ok(());
             }
-            Ok(_) => (reply.refused, reply.busy) = ("it is busy".into(), true),
+            Ok(_) => {
+                reply.refused = "it is busy".into();
+                reply.busy = true;
+            }
             Err(why) => reply.refused = why.to_string(),
         }
         cx.send(from, Kind::RepairReply(reply));

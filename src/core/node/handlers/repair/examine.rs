@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{BlockRepair, after_repair};
+use super::BlockRepair;
 use crate::delays::{EXAMINE_AGAIN_MS, EXAMINE_AGAIN_MS_MAX, REPAIR_AGAIN_MS, RetryTimer};
 use crate::node::state::{
-    Context, DamageAssessment, DamageRelevance, JobDone, JobPurpose, jobs, local_file,
+    Context, DamageAssessment, DamageRelevance, Event, JobDone, JobPurpose, jobs, local_file,
 };
 use crate::pack::{Job, JobError, JobOutcome, MarkJob};
 use crate::types::Seq;
@@ -60,7 +60,6 @@ impl BlockRepair {
         }
     }
 
-    /// The job that examines the damage has ended.
     pub fn on_examined(&mut self, done: JobDone, cx: &mut Context) {
         let examining = &mut self.examining;
         let Some((_, seq)) = examining.running.take_if(|(job, _)| *job == done.job) else { return };
@@ -82,7 +81,7 @@ impl BlockRepair {
                 }
             }
         }
-        after_repair(cx);
+        cx.emit(Event::Repaired);
     }
 }
 

@@ -8,13 +8,13 @@ use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
-use super::RepairBlocker;
 use super::block_server::REPAIR_BYTES_MAX;
 use crate::delays::{LENDER_BUSY_MS, LENDER_PATIENCE_MS};
 use crate::failover::health::PeerLiveness;
-use crate::node::handlers::repair::{BlockRepair, after_repair};
+use crate::node::handlers::repair::BlockRepair;
 use crate::node::state::{
-    Context, DiskTaskPurpose, HandlerResult, JobPurpose, bad, jobs, local_file,
+    Context, DiskTaskPurpose, Event, HandlerResult, JobPurpose, RepairBlocker, bad, jobs,
+    local_file,
 };
 use crate::pack::blocks::PartialHashList;
 use crate::pack::{BlockVerdict, BlockVerifier, HashCheckPlan, Job, JobError, JobOutcome};
@@ -36,7 +36,6 @@ const BUSY_MAX: u32 = 200;
 /// Bytes of blocks that one repair may hold in memory. So this also limits the length of a transaction that can be
 /// repaired if more of it is damaged than the checksums show.
 const CASE_BYTES_MAX: u64 = 64 << 20;
-/// Greatest number of characters of a peer's text that are shown.
 const SAID_MAX: usize = 200;
 
 /// The repair of one group of suspect blocks that the same hashes cover. See the module `repair`.
@@ -64,21 +63,20 @@ pub(super) struct RepairTask {
     stage: RepairStage,
 }
 
-/// The stage that a repair has reached.
 #[derive(Serialize, Deserialize)]
 enum RepairStage {
     /// The list of the base's blocks is needed first.
     Listing {
-        asked: Option<PendingBlockRequest>,
+        outstanding: Option<PendingBlockRequest>,
         parts: Option<PartialHashList>,
-        not: BTreeSet<NodeId>,
+        failed_peers: BTreeSet<NodeId>,
     },
     Ours {
         job: u64,
     },
     Asking {
         from: Option<NodeId>,
-        asked: Option<PendingBlockRequest>,
+        outstanding: Option<PendingBlockRequest>,
     },
     Theirs {
         job: u64,
@@ -108,22 +106,23 @@ impl RepairTask {
     }
 
     pub(super) fn due_us(&self) -> Option<u64> {
-        let (RepairStage::Listing { asked, .. } | RepairStage::Asking { asked, .. }) = &self.stage
+        let (RepairStage::Listing { outstanding, .. } | RepairStage::Asking { outstanding, .. }) = &self.stage
         else {
             return None;
         };
-        Some(asked.as_ref().map_or(0, |asked| {
-            asked.at.mono_us + 1000 * if asked.rests { LENDER_BUSY_MS } else { LENDER_PATIENCE_MS }
+        Some(outstanding.as_ref().map_or(0, |request| {
+            request.at.mono_us
+                + 1000 * if request.rests { LENDER_BUSY_MS } else { LENDER_PATIENCE_MS }
         }))
     }
 
     /// The connection to the peer was lost, and with it perhaps the outstanding request.
     pub(super) fn lost(&mut self, peer: NodeId) {
-        if let RepairStage::Listing { asked, .. } | RepairStage::Asking { asked, .. } =
+        if let RepairStage::Listing { outstanding, .. } | RepairStage::Asking { outstanding, .. } =
             &mut self.stage
-            && asked.as_ref().is_some_and(|request| request.of == peer)
+            && outstanding.as_ref().is_some_and(|request| request.of == peer)
         {
-            *asked = None;
+            *outstanding = None;
         }
     }
 
@@ -154,12 +153,8 @@ impl BlockRepair {
     }
 
     fn waits_for_job(&self, job: u64) -> bool {
-        match self.case.as_ref().map(|case| &case.stage) {
-            Some(RepairStage::Ours { job: its } | RepairStage::Theirs { job: its, .. }) => {
-                *its == job
-            }
-            _ => false,
-        }
+        let Some(case) = &self.case else { return false };
+        matches!(case.stage, RepairStage::Ours { job: own } | RepairStage::Theirs { job: own, .. } if own == job)
     }
 
     /// The next live peer that was not asked yet.
@@ -175,14 +170,14 @@ impl BlockRepair {
         let now = cx.now;
         let Some(case) = &mut self.case else { return };
         let wanted = case.next_wanted();
-        let RepairStage::Asking { from: Some(peer), asked } = &mut case.stage else { return };
+        let RepairStage::Asking { from: Some(peer), outstanding } = &mut case.stage else { return };
         let peer = *peer;
         let Some((offset, len)) = wanted else {
             let patches = std::mem::take(&mut case.got);
             return self.verify_fetched_blocks(peer, patches, cx);
         };
-        let busy = asked.as_ref().map_or(0, |asked| asked.busy);
-        *asked = Some(PendingBlockRequest { of: peer, at: now, offset, len, busy, rests: false });
+        let busy = outstanding.as_ref().map_or(0, |request| request.busy);
+        *outstanding = Some(PendingBlockRequest { of: peer, at: now, offset, len, busy, rests: false });
         let request = pb::RepairRequest {
             id: case.id,
             generation: case.generation.0,
@@ -205,8 +200,8 @@ impl BlockRepair {
         }
         let Some(case) = &mut self.case else { return };
         case.got.clone_from(&patches);
-        let judge = BlockVerifier::of_theirs(case.name.clone(), case.proof.clone(), patches);
-        let job = jobs::start_job(JobPurpose::Repair, Job::Judge(Box::new(judge)), cx);
+        let verifier = BlockVerifier::of_theirs(case.name.clone(), case.proof.clone(), patches);
+        let job = jobs::start_job(JobPurpose::Repair, Job::Judge(Box::new(verifier)), cx);
         case.stage = RepairStage::Theirs { job, from };
     }
 
@@ -222,17 +217,16 @@ impl BlockRepair {
             return self.end_case(RepairBlocker::Here(why), cx);
         }
         let Some(case) = &self.case else { return };
-        let file = case.file.clone();
-        let now = cx.now.wall_us;
-        let work = DiskTask::Mend(BlockPatch::of_node(
-            file,
-            &case.name,
-            case.generation,
-            case.base_hash,
+        let RepairTask { file, name, generation, base_hash, .. } = case;
+        let patch = BlockPatch::of_node(
+            file.clone(),
+            name,
+            *generation,
+            *base_hash,
             blocks,
-            now,
-        ));
-        let task = cx.disk(DiskTaskPurpose::Repair, work);
+            cx.now.wall_us,
+        );
+        let task = cx.disk(DiskTaskPurpose::Repair, DiskTask::Mend(patch));
         self.set_case_stage(RepairStage::Writing { task, from });
     }
 
@@ -241,42 +235,33 @@ impl BlockRepair {
             local_file::put_off(case.generation, &case.starts(), why, cx);
         }
     }
-}
 
-impl BlockRepair {
     /// This node's bytes are right, so the table of checksums was wrong. Where the table cannot be corrected, the same
     /// bytes are written again.
-    fn on_ours_right(&mut self, judged: BlockVerdict, cx: &mut Context) {
-        cx.damage.count_vouched(judged.vouched);
-        if judged.unvouched.is_empty() {
-            return self.end_right(
-                "the file was right, and its table of checksums was wrong",
-                None,
-                cx,
-            );
+    fn on_ours_right(&mut self, verdict: BlockVerdict, cx: &mut Context) {
+        cx.damage.count_vouched(verdict.vouched);
+        if verdict.unvouched.is_empty() {
+            let how = "the file was right, and its table of checksums was wrong";
+            return self.end_right(how, None, cx);
         }
-        let Some(case) = &self.case else { return };
-        let is_left = |at: &u64| judged.unvouched.iter().any(|(left, _)| left == at);
-        let vouched: Vec<u64> = case.blocks.keys().copied().filter(|at| !is_left(at)).collect();
-        cx.damage.made_right(case.generation, vouched.into_iter(), cx.now);
         let Some(case) = &mut self.case else { return };
+        let is_unvouched = |at: &u64| verdict.unvouched.iter().any(|(left, _)| left == at);
+        let vouched: Vec<u64> =
+            case.blocks.keys().copied().filter(|at| !is_unvouched(at)).collect();
+        cx.damage.made_right(case.generation, vouched.into_iter(), cx.now);
         case.blocks =
-            judged.unvouched.iter().map(|(at, bytes)| (*at, bytes.len() as u64)).collect();
-        self.write(judged.unvouched, None, cx);
+            verdict.unvouched.iter().map(|(at, bytes)| (*at, bytes.len() as u64)).collect();
+        self.write(verdict.unvouched, None, cx);
     }
 
     /// The disk has written the blocks of the repair task, or has failed to.
     pub fn on_blocks_written(&mut self, done: u64, result: DiskTaskResult, cx: &mut Context) {
         let Some(case) = &self.case else { return };
-        let (RepairStage::Writing { task, from }, DiskTaskResult::Mended(mended)) =
-            (&case.stage, result)
-        else {
-            return;
-        };
-        if *task != done {
+        let RepairStage::Writing { task, from } = case.stage else { return };
+        let DiskTaskResult::Mended(mended) = result else { return };
+        if task != done {
             return;
         }
-        let from = *from;
         match mended {
             RepairOutcome::Done => {
                 cx.damage.count_repaired(case.blocks.len() as u64);
@@ -301,67 +286,46 @@ impl BlockRepair {
         slog::warn!(cx.log, "damaged blocks are repaired"; "generation" => case.generation.0, "offset" => first,
             "blocks" => case.blocks.len(), "from" => from.map(|id| id.0), "how" => how);
         // Everything else that these hashes cover is right, too.
-        let covered: BTreeSet<u64> = case.starts();
-        cx.damage.made_right(case.generation, covered.into_iter(), cx.now);
-        after_repair(cx);
+        cx.damage.made_right(case.generation, case.blocks.into_keys(), cx.now);
+        cx.emit(Event::Repaired);
     }
-}
 
-impl BlockRepair {
     /// Restarts the repair task with additional blocks, since more damage was found.
     fn replan(&mut self, more: BTreeSet<u64>, cx: &mut Context) -> bool {
         let Some(old) = self.case.take() else { return false };
         let mut starts = old.starts();
         starts.extend(more);
-        match new_case(old.generation, starts, cx) {
-            Ok(new) => {
-                let bytes: u64 = new.blocks.values().sum();
-                if bytes > CASE_BYTES_MAX {
-                    let why = format!(
-                        "{bytes} bytes in one piece are damaged, more than can be repaired"
-                    );
-                    local_file::put_off(
-                        old.generation,
-                        &new.starts(),
-                        RepairBlocker::Here(why),
-                        cx,
-                    );
-                    return false;
-                }
-                let RepairTask { got, tried, widened, without_list, stage, .. } = old;
-                // The received bytes of a block stay valid if its length is still the same.
-                let fits =
-                    |at: &u64, bytes: &Bytes| new.blocks.get(at) == Some(&(bytes.len() as u64));
-                let got = got.into_iter().filter(|(at, bytes)| fits(at, bytes)).collect();
-                let case = RepairTask { got, tried, widened, without_list, stage, ..new };
-                self.case = Some(case);
-                true
-            }
+        let new = match new_case(old.generation, starts, cx) {
+            Ok(new) => new,
             Err(why) => {
-                local_file::put_off(
-                    old.generation,
-                    &old.starts(),
-                    RepairBlocker::Soon(why.to_string()),
-                    cx,
-                );
-                false
+                why.postpone(old.generation, &old.starts(), cx);
+                return false;
             }
+        };
+        let bytes: u64 = new.blocks.values().sum();
+        if bytes > CASE_BYTES_MAX {
+            let why = format!("{bytes} bytes in one piece are damaged, more than can be repaired");
+            local_file::put_off(old.generation, &new.starts(), RepairBlocker::Here(why), cx);
+            return false;
         }
+        let RepairTask { mut got, tried, widened, without_list, stage, .. } = old;
+        // The received bytes of a block stay valid if its length is still the same.
+        got.retain(|at, bytes| new.blocks.get(at) == Some(&(bytes.len() as u64)));
+        self.case = Some(RepairTask { got, tried, widened, without_list, stage, ..new });
+        true
     }
 
     // ---- our own bytes ----
 
     pub(super) fn verify_own_blocks(&mut self, cx: &mut Context) {
         if self.wants_list(cx) {
-            let asked = None;
-            let parts = None;
-            let not = BTreeSet::new();
-            return self.set_case_stage(RepairStage::Listing { asked, parts, not });
+            let stage = RepairStage::Listing { outstanding: None, parts: None, failed_peers: BTreeSet::new() };
+            return self.set_case_stage(stage);
         }
         let Some(case) = &mut self.case else { return };
-        let judge =
+        let verifier =
             BlockVerifier::of_ours(case.name.clone(), case.proof.clone(), case.blocks.clone());
-        let job = jobs::start_job(JobPurpose::Repair, Job::Judge(Box::new(judge)), cx);
+        let job = jobs::start_job(JobPurpose::Repair, Job::Judge(Box::new(verifier)), cx);
         case.stage = RepairStage::Ours { job };
     }
 
@@ -372,10 +336,10 @@ impl BlockRepair {
         cx: &mut Context,
     ) {
         if !self.waits_for_job(job) {
-            return; // its case has ended
+            return; // its task has ended
         }
-        let judged = match result {
-            Ok(JobOutcome::Judged(judged)) => judged,
+        let verdict = match result {
+            Ok(JobOutcome::Judged(verdict)) => verdict,
             Ok(_) => {
                 return self
                     .end_case(RepairBlocker::Here("the check had another result".into()), cx);
@@ -383,21 +347,16 @@ impl BlockRepair {
             Err(error) => return self.end_case(RepairBlocker::Here(error.to_string()), cx),
         };
         let Some(case) = &self.case else { return };
-        let generation = case.generation;
-        local_file::suspect_more(generation, &judged.rot, cx);
-        let Some(case) = &self.case else { return };
-        match &case.stage {
-            RepairStage::Ours { .. } if judged.right => self.on_ours_right(judged, cx),
+        local_file::suspect_more(case.generation, &verdict.rot, cx);
+        match case.stage {
+            RepairStage::Ours { .. } if verdict.right => self.on_ours_right(verdict, cx),
             RepairStage::Ours { .. } => {
-                let is_all = judged.rot.is_empty();
-                if is_all || self.replan(judged.rot, cx) {
+                let is_all = verdict.rot.is_empty();
+                if is_all || self.replan(verdict.rot, cx) {
                     self.ask_anew(cx);
                 }
             }
-            RepairStage::Theirs { from, .. } => {
-                let from = *from;
-                self.on_fetched_verified(from, judged, cx);
-            }
+            RepairStage::Theirs { from, .. } => self.on_fetched_verified(from, verdict, cx),
             _ => {}
         }
     }
@@ -407,17 +366,15 @@ impl BlockRepair {
     /// This node's bytes are damaged: asks the peers for them, if that is possible.
     fn ask_anew(&mut self, cx: &mut Context) {
         let Some(case) = &mut self.case else { return };
-        let committed = case.anchor.is_none_or(|tip| tip.seq <= cx.file.committed());
-        if !committed {
-            let until = case.anchor.map_or_else(Default::default, |tip| tip.seq);
-            return self.end_case(RepairBlocker::Uncommitted(until), cx);
+        if let Some(anchor) = case.anchor.filter(|tip| tip.seq > cx.file.committed()) {
+            return self.end_case(RepairBlocker::Uncommitted(anchor.seq), cx);
         }
         if cx.control.data_members().count() <= 1 {
             self.end_case(RepairBlocker::Alone, cx);
-            return after_repair(cx);
+            return cx.emit(Event::Repaired);
         }
         case.got.clear();
-        case.stage = RepairStage::Asking { from: None, asked: None };
+        case.stage = RepairStage::Asking { from: None, outstanding: None };
         self.poll_case(cx);
     }
 
@@ -437,30 +394,29 @@ impl BlockRepair {
             RepairStage::Ours { .. } | RepairStage::Theirs { .. } | RepairStage::Writing { .. } => {
             }
             RepairStage::Listing { .. } => self.poll_list(cx),
-            RepairStage::Asking { asked: Some(asked), .. } => {
-                let waited_ms = now.since_ms(asked.at);
-                if asked.rests && waited_ms >= LENDER_BUSY_MS {
+            RepairStage::Asking { outstanding: Some(request), .. } => {
+                let waited_ms = now.since_ms(request.at);
+                if request.rests && waited_ms >= LENDER_BUSY_MS {
                     self.ask(cx);
-                } else if !asked.rests && waited_ms >= LENDER_PATIENCE_MS {
-                    let of = asked.of;
-                    let why = format!("no answer for {waited_ms} ms");
-                    self.next_block_source(of, why, cx);
+                } else if !request.rests && waited_ms >= LENDER_PATIENCE_MS {
+                    let peer = request.of;
+                    self.next_block_source(peer, format!("no answer for {waited_ms} ms"), cx);
                 }
             }
             // Each failed attempt to connect resets the request, so it would never time out.
-            RepairStage::Asking { from: Some(peer), asked: None } if !is_alive(*peer, cx) => {
+            RepairStage::Asking { from: Some(peer), outstanding: None } if !is_alive(*peer, cx) => {
                 let peer = *peer;
                 self.next_block_source(peer, "it cannot be reached".into(), cx);
             }
-            RepairStage::Asking { from: Some(_), asked: None } => self.ask(cx),
-            RepairStage::Asking { from: None, asked: None } => match self.next_peer(cx) {
+            RepairStage::Asking { from: Some(_), outstanding: None } => self.ask(cx),
+            RepairStage::Asking { from: None, outstanding: None } => match self.next_peer(cx) {
                 Some(peer) => {
-                    self.set_case_stage(RepairStage::Asking { from: Some(peer), asked: None });
+                    self.set_case_stage(RepairStage::Asking { from: Some(peer), outstanding: None });
                     self.ask(cx);
                 }
                 None => {
-                    let said = self.case.as_mut().map(|case| std::mem::take(&mut case.tried));
-                    self.end_case(RepairBlocker::Nobody(said.unwrap_or_default()), cx);
+                    let refusals = self.case.as_mut().map(|case| std::mem::take(&mut case.tried));
+                    self.end_case(RepairBlocker::Nobody(refusals.unwrap_or_default()), cx);
                 }
             },
         }
@@ -475,15 +431,18 @@ impl BlockRepair {
     ) -> HandlerResult {
         let now = cx.now;
         let Some(case) = &mut self.case else { return Ok(()) };
-        let RepairStage::Asking { asked: Some(asked), .. } = &mut case.stage else { return Ok(()) };
+        let RepairStage::Asking { outstanding: Some(request), .. } = &mut case.stage else {
+            return Ok(());
+        };
         // The answer is late, or was not asked for.
-        if (reply.id, reply.offset, from) != (case.id, asked.offset, asked.of) || asked.rests {
+        if (reply.id, reply.offset, from) != (case.id, request.offset, request.of) || request.rests
+        {
             return Ok(());
         }
-        if reply.busy && asked.busy < BUSY_MAX {
-            asked.busy = asked.busy + 1;
-            asked.rests = true;
-            asked.at = now;
+        if reply.busy && request.busy < BUSY_MAX {
+            request.busy += 1;
+            request.rests = true;
+            request.at = now;
             return Ok(());
         }
         if reply.data.is_empty() {
@@ -494,8 +453,7 @@ impl BlockRepair {
             self.next_block_source(from, why, cx);
             return Ok(());
         }
-        let offset = asked.offset;
-        let len = asked.len;
+        let PendingBlockRequest { offset, len, .. } = *request;
         if reply.data.len() as u64 != len {
             let why = format!("it sent {} bytes instead of {len}", reply.data.len());
             self.next_block_source(from, why.clone(), cx);
@@ -507,7 +465,7 @@ impl BlockRepair {
             case.got.insert(at, reply.data.slice(begin..end));
         }
         cx.file.count_repair(len);
-        self.set_case_stage(RepairStage::Asking { from: Some(from), asked: None });
+        self.set_case_stage(RepairStage::Asking { from: Some(from), outstanding: None });
         self.ask(cx);
         Ok(())
     }
@@ -517,19 +475,19 @@ impl BlockRepair {
         let Some(case) = &mut self.case else { return };
         case.tried.insert(peer, why);
         case.got.clear();
-        case.stage = RepairStage::Asking { from: None, asked: None };
+        case.stage = RepairStage::Asking { from: None, outstanding: None };
         self.poll_case(cx);
     }
 
-    fn on_fetched_verified(&mut self, from: NodeId, judged: BlockVerdict, cx: &mut Context) {
+    fn on_fetched_verified(&mut self, from: NodeId, verdict: BlockVerdict, cx: &mut Context) {
         let Some(case) = &mut self.case else { return };
-        if judged.right {
+        if verdict.right {
             let patches = std::mem::take(&mut case.got);
             return self.write(patches.into_iter().collect(), Some(from), cx);
         }
-        case.stage = RepairStage::Asking { from: Some(from), asked: None };
-        if !judged.rot.is_empty() {
-            if self.replan(judged.rot, cx) {
+        case.stage = RepairStage::Asking { from: Some(from), outstanding: None };
+        if !verdict.rot.is_empty() {
+            if self.replan(verdict.rot, cx) {
                 self.ask(cx);
             }
             return;

@@ -22,7 +22,6 @@ const EXTENSIONS_MAX: u32 = 50;
 /// If more transactions or bytes than this were appended after the mark, the mark is extended again before they are
 /// checked.
 const BEHIND_MAX: u64 = 2000;
-
 const BEHIND_BYTES_MAX: u64 = 4 << 20;
 
 /// The greatest number of bytes that the offset map uses for each object.
@@ -65,7 +64,6 @@ impl GenerationHandler {
         }
     }
 
-    /// The mark job has ended.
     pub fn on_mark_job(&mut self, done: JobDone, cx: &mut Context) {
         let MarkState::Running { extensions, .. } = std::mem::take(&mut self.pack.marking) else {
             return;
@@ -81,13 +79,13 @@ impl GenerationHandler {
             Ok(JobOutcome::Marked(marked)) => self.on_marked(marked, extensions, cx),
             Err(error) if !done.damaged => {
                 self.pack.marking = MarkState::Failed { proposed: RetryTimer::since(cx.now) };
-                let way_on = match error {
+                let advice = match error {
                     JobError::Lost { .. } | JobError::TooDamaged { .. } => {
                         "; if no node and no backup can repair that, see `packmaster ctl salvage`"
                     }
                     _ => "",
                 };
-                self.cancel_pack(&format!("{error}{way_on}"), cx);
+                self.cancel_pack(&format!("{error}{advice}"), cx);
             }
             // The mark starts again when the file is repaired.
             _ => {}
@@ -95,34 +93,22 @@ impl GenerationHandler {
     }
 
     fn on_marked(&mut self, mut marked: MarkResult, extensions: u32, cx: &mut Context) {
-        let clean = || is_clean_after(&marked, cx) || mutant!(MarkNotRechecked);
-        match is_near(&marked, cx) && clean() {
-            true => {
-                slog::info!(cx.log, "pack: marked"; "p" => marked.p.0, "f" => marked.f.0,
-                    "kept" => marked.kept.len(), "dead" => marked.dead.len(),
-                        "took_ms" => cx.now.since_ms(self.pack.began));
-                cx.file.note_dropped(Some(std::mem::take(&mut marked.dead)));
-                let p = marked.p;
-                let f = marked.f;
-                let proposed = RetryTimer::since(cx.now);
-                let kept_bytes = marked.kept_bytes + MAP_SLOT_BYTES * marked.kept.len();
-                self.pack.marking = MarkState::Done { p, f, kept_bytes, proposed };
-                cx.free(marked);
-                self.propose_seal(cx);
-            }
-            false if extensions >= EXTENSIONS_MAX => {
-                cx.free(marked);
-                self.cancel_pack("clients change objects faster than the mark can follow", cx);
-            }
-            false => {
-                let name = cx.file.shelf().name().to_string();
-                let job = jobs::start_job(
-                    GenerationJob::Mark,
-                    Job::Mark(MarkJob::extend(name, marked, settled(cx))),
-                    cx,
-                );
-                self.pack.marking = MarkState::Running { job, extensions: extensions + 1 };
-            }
+        if is_near(&marked, cx) && (is_clean_after(&marked, cx) || mutant!(MarkNotRechecked)) {
+            slog::info!(cx.log, "pack: marked"; "p" => marked.p.0, "f" => marked.f.0, "kept" => marked.kept.len(),
+                "dead" => marked.dead.len(), "took_ms" => cx.now.since_ms(self.pack.began));
+            cx.file.note_dropped(Some(std::mem::take(&mut marked.dead)));
+            let proposed = RetryTimer::since(cx.now);
+            let kept_bytes = marked.kept_bytes + MAP_SLOT_BYTES * marked.kept.len();
+            self.pack.marking = MarkState::Done { p: marked.p, f: marked.f, kept_bytes, proposed };
+            cx.free(marked);
+            self.propose_seal(cx);
+        } else if extensions >= EXTENSIONS_MAX {
+            cx.free(marked);
+            self.cancel_pack("clients change objects faster than the mark can follow", cx);
+        } else {
+            let mark = MarkJob::extend(cx.file.shelf().name().to_string(), marked, settled(cx));
+            let job = jobs::start_job(GenerationJob::Mark, Job::Mark(mark), cx);
+            self.pack.marking = MarkState::Running { job, extensions: extensions + 1 };
         }
     }
 
@@ -135,8 +121,8 @@ impl GenerationHandler {
         seal: &PackMarkResult,
         master: Option<MastershipInfo>,
     ) -> bool {
-        let is_its = master.is_some_and(|master| master.epoch == pack.started_epoch);
-        if !is_its || mutant!(LateSealBuilt) {
+        let is_master_of_pack = master.is_some_and(|master| master.epoch == pack.started_epoch);
+        if !is_master_of_pack || mutant!(LateSealBuilt) {
             return false;
         }
         !matches!(&self.pack.marking, MarkState::Done { p, f, .. }
@@ -156,13 +142,11 @@ impl GenerationHandler {
     }
 
     pub(super) fn propose_seal(&mut self, cx: &mut Context) {
-        let now = cx.now;
         let Some((id, generation)) = self.pack.of else { return };
-        let MarkState::Done { p, f, kept_bytes, proposed } = &mut self.pack.marking else { return };
-        *proposed = RetryTimer::since(now);
-        let p = *p;
-        let f = *f;
-        let kept_bytes = *kept_bytes;
+        let MarkState::Done { p, f, kept_bytes, ref mut proposed } = self.pack.marking else {
+            return;
+        };
+        *proposed = RetryTimer::since(cx.now);
         let dead_count = cx.file.dropped().map_or(0, RoaringTreemap::len);
         let Ok(Some(cut)) = cx.file.shelf().tip_at(f) else { return };
         let seal = PackSeal {
@@ -209,8 +193,8 @@ fn is_near(marked: &MarkResult, cx: &Context) -> bool {
     let f = marked.f;
     let bytes = cx.file.shelf().end_of(f).map_or(u64::MAX, |end| tip.offset - end);
     // A single transaction may have any length. Otherwise a mark could never catch up with a series of long ones.
-    let few = tip.seq.0 - f.0 <= BEHIND_MAX && bytes <= BEHIND_BYTES_MAX;
-    few || tip.seq <= f.next()
+    let is_little = tip.seq.0 - f.0 <= BEHIND_MAX && bytes <= BEHIND_BYTES_MAX;
+    is_little || tip.seq <= f.next()
 }
 
 /// Whether nothing that was appended after F, committed or not, stores a dead object or refers to one.

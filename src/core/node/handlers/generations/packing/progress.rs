@@ -27,10 +27,9 @@ impl GenerationHandler {
         let (id, generation) = self.pack.of?;
         let phase = match (&self.pack.marking, &self.pack.building) {
             (_, BuildState::Failed(why)) => PackObstacle::Failed(why).to_string(),
-            (_, BuildState::Following { .. }) if cx.file.next_complete().is_some() => {
-                "ready".into()
-            }
-            (_, BuildState::Following { .. }) if local_file::follows_in_batches(cx) => {
+            (_, BuildState::Following { .. })
+                if cx.file.next_complete().is_some() || local_file::follows_in_batches(cx) =>
+            {
                 "ready".into()
             }
             (_, BuildState::Following { .. }) => "rechain".into(),
@@ -58,20 +57,16 @@ impl GenerationHandler {
         let bytes_per_s = u128::from(done) * 1_000_000 / u128::from(ran_us);
         let base_hash = match &self.pack.building {
             BuildState::Making { base: NewBaseStage::Built { built, .. }, .. } => {
-                wire::put_chain(built.base_hash)
+                Some(built.base_hash)
             }
-            _ => cx
-                .file
-                .next()
-                .map(|next| wire::put_chain(next.shelf.base_hash()))
-                .unwrap_or_default(),
+            _ => cx.file.next().map(|next| next.shelf.base_hash()),
         };
         Some(PackProgress {
             pack: id.0,
             generation: generation.0,
             phase,
             permille,
-            base_hash,
+            base_hash: base_hash.map(wire::put_chain).unwrap_or_default(),
             done_bytes: done,
             total_bytes: total,
             bytes_per_s: bytes_per_s as u64,
@@ -81,8 +76,8 @@ impl GenerationHandler {
 
     /// The bytes that the present activity has processed, and its total. Both are 0 while the node waits.
     fn pack_bytes(&self, cx: &Context) -> (u64, u64) {
-        if let Some(fetch) =
-            self.rebase_stats.report(cx.now).now.filter(|_| self.pack.fetching.is_some())
+        if self.pack.fetching.is_some()
+            && let Some(fetch) = self.rebase_stats.report(cx.now).now
         {
             return (fetch.done_bytes, fetch.total_bytes);
         }
@@ -92,10 +87,8 @@ impl GenerationHandler {
             let total = self.job_bytes(cx).unwrap_or(by_share as u64).max(moved);
             return (moved, if permille == 0 { 0 } else { total });
         }
-        let (BuildState::Following { .. }, Some(next)) = (&self.pack.building, cx.file.next())
-        else {
-            return (0, 0);
-        };
+        let BuildState::Following { .. } = self.pack.building else { return (0, 0) };
+        let Some(next) = cx.file.next() else { return (0, 0) };
         let done = next.shelf.tip().offset - next.shelf.base_end();
         let here = cx.file.shelf().end_of(next.shelf.tip().seq).unwrap_or(cx.file.tip().offset);
         (done, done + (cx.file.tip().offset - here))

@@ -4,24 +4,21 @@
 //! freed since. If one now belongs to another object, clients cannot tell the two apart, and all are disconnected.
 //! Otherwise the master prevents the reuse of these oids. A node without the earlier state's file fetches the base.
 
-use packmaster_proto::control::command::Kind as CommandKind;
-use packmaster_proto::control::{PackBase, RestoreSource};
+use packmaster_proto::control::RestoreSource;
 use roaring::RoaringTreemap;
 
-use super::{BuildState, MarkState, settled};
+use super::{BuildState, MarkState, propose_base, settled};
 use crate::control::{GenerationRecord, Pack, PackMarkResult};
 use crate::delays::RetryTimer;
 use crate::node::handlers::generations::GenerationHandler;
 use crate::node::handlers::generations::base_fetch::partial_name;
 use crate::node::handlers::generations::new_base::{NewBaseStage, source_file};
 use crate::node::handlers::generations::rebase::RebaseStage;
-use crate::node::state::{Context, GenerationJob, NextGenerationFile, consensus, jobs, local_file};
+use crate::node::state::{Context, GenerationJob, NextGenerationFile, jobs, local_file};
 use crate::pack::{Job, MarkJob};
-use crate::replication::wire;
 use crate::shelf::Shelf;
 use crate::types::{Generation, Seq};
 
-/// The source of the restore in progress, if there is one.
 pub(super) fn source(cx: &Context) -> Option<RestoreSource> {
     cx.control.restoring()?.source.clone()
 }
@@ -50,14 +47,12 @@ impl GenerationHandler {
             return self.seal_restore(Some(RoaringTreemap::new()), cx);
         }
         let is_comparable = source.generation != 0 && !cx.control.has_reused_oids_since(generation);
-        let Some(file) = source_file(source, cx).filter(|_| is_comparable) else {
-            return self.seal_restore(None, cx);
+        let file = match source_file(source, cx) {
+            Some(file) if is_comparable => file,
+            _ => return self.seal_restore(None, cx),
         };
-        let job = jobs::start_job(
-            GenerationJob::Mark,
-            Job::Mark(MarkJob::new(file, Seq(source.seq))),
-            cx,
-        );
+        let mark = MarkJob::new(file, Seq(source.seq));
+        let job = jobs::start_job(GenerationJob::Mark, Job::Mark(mark), cx);
         self.pack.begin(cx.now);
         self.pack.marking = MarkState::Running { job, extensions: 0 };
     }
@@ -107,8 +102,9 @@ impl GenerationHandler {
             }
             return cx.heartbeat_soon();
         }
-        if let Some(base_hash) =
-            pack.base_hash.filter(|_| !pack.ready.is_empty() && !self.is_moving())
+        if let Some(base_hash) = pack.base_hash
+            && !pack.ready.is_empty()
+            && !self.is_moving()
         {
             let record = GenerationRecord {
                 number: pack.generation,
@@ -126,10 +122,10 @@ impl GenerationHandler {
 
     /// Continues the pack with an open base that was fetched before its generation was elected.
     pub fn on_fetched_early(&mut self, shelf: Shelf, cx: &mut Context) {
-        let is_it = |pack: &&Pack| {
+        let is_its_pack = |pack: &&Pack| {
             pack.base_hash == Some(shelf.base_hash()) && self.pack.id() == Some(pack.id)
         };
-        let Some(pack) = cx.control.pack().filter(is_it).cloned() else {
+        let Some(pack) = cx.control.pack().filter(is_its_pack).cloned() else {
             self.rebase_stats.give_up();
             return local_file::remove(vec![shelf.name().to_owned()], cx);
         };
@@ -143,26 +139,16 @@ impl GenerationHandler {
     /// Reports a fetched base through Raft, since a node counts as ready only with a base that it has reported.
     pub(super) fn report_fetched(&self, pack: &Pack, cx: &mut Context) {
         let is_unreported = self.pack.fetching.is_some() && !pack.builds.contains_key(&cx.setup.id);
-        let Some(mine) = self.pack.mine.filter(|_| is_unreported) else { return };
-        let base = PackBase {
-            pack: pack.id.0,
-            generation: pack.generation.0,
-            base_hash: wire::put_chain(mine.base_hash),
-            node: cx.setup.id.0,
-            base_len: mine.base_len,
-            block_root: wire::put_root(mine.block_root),
-        };
-        consensus::propose(CommandKind::PackBase(base), cx);
+        if is_unreported && let Some(own_base) = self.pack.mine {
+            propose_base(pack, own_base, cx);
+        }
     }
 
     /// Ends the base fetch of a restore that has ended. If the generation was elected, the fetch continues as a rebase.
     pub(super) fn end_early_fetch(&mut self, cx: &mut Context) {
         let Some((generation, base_hash)) = self.pack.fetching else { return };
-        if cx
-            .control
-            .generation_record(generation)
-            .is_some_and(|record| record.base_hash == base_hash)
-        {
+        let elected = cx.control.generation_record(generation);
+        if elected.is_some_and(|record| record.base_hash == base_hash) {
             return;
         }
         self.base_fetch = None;

@@ -5,12 +5,11 @@ use std::sync::Arc;
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication as pb;
 
-use super::{BUSY_MAX, PendingBlockRequest, RepairStage};
+use super::{BUSY_MAX, PendingBlockRequest, RepairStage, is_alive};
 use crate::delays::{LENDER_BUSY_MS, LENDER_PATIENCE_MS};
-use crate::failover::health::PeerLiveness;
 use crate::node::handlers::repair::BlockRepair;
 use crate::node::handlers::repair::task::plan::{agreed_list, agreed_root, new_case};
-use crate::node::state::{Context, RepairBlocker, local_file};
+use crate::node::state::{Context, local_file};
 use crate::pack::blocks::PartialHashList;
 use crate::replication::wire;
 use crate::types::NodeId;
@@ -30,14 +29,10 @@ impl BlockRepair {
 
     pub(super) fn poll_list(&mut self, cx: &mut Context) {
         let now = cx.now;
-        let timing = cx.setup.timing.silence_ms;
-        let me = cx.setup.id;
-        let others: Vec<NodeId> =
-            cx.control.data_members().map(|member| member.id).filter(|id| *id != me).collect();
         let Some(case) = &mut self.case else { return };
-        let RepairStage::Listing { asked, parts, not } = &mut case.stage else { return };
+        let RepairStage::Listing { outstanding, parts, failed_peers } = &mut case.stage else { return };
         let mut busy = 0;
-        if let Some(pending) = asked {
+        if let Some(pending) = outstanding {
             let waited_ms = now.since_ms(pending.at);
             busy = pending.busy;
             match pending.rests {
@@ -45,21 +40,19 @@ impl BlockRepair {
                 false if waited_ms < LENDER_PATIENCE_MS => return,
                 true if pending.busy < BUSY_MAX => {}
                 _ => {
-                    not.insert(pending.of);
+                    failed_peers.insert(pending.of);
                     *parts = None;
                     busy = 0;
                 }
             }
         }
-        let health = cx.peers.health();
-        let is_there = |id: &&NodeId| {
-            !not.contains(id) && health.peer_status(**id, timing, now) == PeerLiveness::Alive
-        };
-        let Some(peer) = others.iter().find(is_there).copied() else {
+        let is_usable = |id: &NodeId| *id != cx.setup.id && !failed_peers.contains(id) && is_alive(*id, cx);
+        let peer = cx.control.data_members().map(|member| member.id).find(is_usable);
+        let Some(peer) = peer else {
             case.without_list = true;
             return self.verify_own_blocks(cx);
         };
-        *asked =
+        *outstanding =
             Some(PendingBlockRequest { of: peer, at: now, offset: 0, len: 0, busy, rests: false });
         let request = pb::BlockListRequest {
             id: case.id,
@@ -82,13 +75,16 @@ impl BlockRepair {
         let Some(case) = self.case.as_mut().filter(|case| case.id == answer.id) else {
             return false;
         };
-        let RepairStage::Listing { asked, parts, not } = &mut case.stage else { return true };
+        let RepairStage::Listing { outstanding, parts, failed_peers } = &mut case.stage else { return true };
         let next = parts.as_ref().map_or(0, PartialHashList::next);
-        let Some(it) = asked.as_mut().filter(|it| it.of == from && !it.rests) else { return true };
+        let Some(request) = outstanding.as_mut().filter(|request| request.of == from && !request.rests)
+        else {
+            return true;
+        };
         if answer.counting {
-            it.busy = it.busy + 1;
-            it.rests = true;
-            it.at = now;
+            request.busy += 1;
+            request.rests = true;
+            request.at = now;
             return true;
         }
         let fits =
@@ -101,13 +97,13 @@ impl BlockRepair {
             let whole = known.take(answer.base_len, answer.first, &answer.hashes).ok()?;
             Some((known, whole))
         });
-        *asked = None;
+        *outstanding = None;
         match taken.flatten() {
             Some((whole, true)) => {
                 let blocks = Arc::new(whole.whole());
                 let generation = case.generation;
                 let base = case.base_hash;
-                not.insert(from);
+                failed_peers.insert(from);
                 if agreed_root(generation, base, cx) == Some(blocks.root()) {
                     local_file::suspect_by_list(generation, base, &blocks, cx);
                     cx.file.keep_list(generation, base, blocks);
@@ -115,22 +111,14 @@ impl BlockRepair {
                     let starts = self.case.take().map(|case| case.starts());
                     match new_case(generation, starts.unwrap_or_default(), cx) {
                         Ok(case) => self.case = Some(case),
-                        Err(why) => {
-                            let blocks = cx.damage.of(generation);
-                            local_file::put_off(
-                                generation,
-                                &blocks,
-                                RepairBlocker::Soon(why.to_string()),
-                                cx,
-                            );
-                        }
+                        Err(why) => why.postpone(generation, &cx.damage.of(generation), cx),
                     }
                     self.verify_own_blocks(cx);
                     return true;
                 }
             }
             Some((more, false)) => *parts = Some(more),
-            None => _ = not.insert(from),
+            None => _ = failed_peers.insert(from),
         }
         self.poll_list(cx);
         true

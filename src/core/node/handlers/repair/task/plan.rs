@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{RepairStage, RepairTask};
-use crate::node::state::Context;
+use crate::node::state::{Context, RepairBlocker, local_file};
 use crate::pack::{BaseBlockHashes, HashCheckPlan};
 use crate::shelf::Shelf;
 use crate::storage::CHECK_BLOCK;
@@ -19,9 +19,15 @@ pub enum RepairDelayReason {
     BeingWritten,
 }
 
+impl RepairDelayReason {
+    pub fn postpone(self, generation: Generation, blocks: &BTreeSet<u64>, cx: &mut Context) {
+        local_file::put_off(generation, blocks, RepairBlocker::Soon(self.to_string()), cx);
+    }
+}
+
 pub(super) fn agreed_root(generation: Generation, base: Chain, cx: &Context) -> Option<BlockRoot> {
     let record = cx.control.generation_record(generation)?;
-    record.block_root.filter(|_| record.base_hash == base)
+    if record.base_hash == base { record.block_root } else { None }
 }
 
 /// Plans a repair task: finds the hashes that cover these blocks, and all suspect blocks that those hashes cover.
@@ -69,7 +75,6 @@ pub fn new_case(
         return Err(RepairDelayReason::BeingWritten);
     }
     let blocks = starts.into_iter().map(|at| (at, CHECK_BLOCK.min(end - at)));
-    let job = 0;
     Ok(RepairTask {
         id,
         generation,
@@ -83,7 +88,7 @@ pub fn new_case(
         tried: BTreeMap::new(),
         widened: false,
         without_list: false,
-        stage: RepairStage::Ours { job },
+        stage: RepairStage::Ours { job: 0 },
     })
 }
 
