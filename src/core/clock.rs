@@ -40,7 +40,7 @@ fn agree(one: i64, other: i64) -> bool {
 
 /// The time for a transaction whose predecessor has the time `last_us`. Times in a file never decrease.
 ///
-/// A step of exactly one microsecond marks a time that is known to be false (see [`is_marked_false`]).
+/// A step of exactly one microsecond marks a time that is known to be false (see [`is_time_marked_wrong`]).
 fn transaction_time_us(last_us: u64, now_us: u64) -> u64 {
     match now_us.checked_sub(last_us) {
         Some(1) => last_us,
@@ -59,9 +59,9 @@ pub fn is_marked_false(last_us: u64, time_us: u64) -> bool {
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub struct ClockJumpFilter {
     believed: i64,
-    /// The clock's present offset if it differs from `believed`, and when it was first seen.
+    /// The clock's present offset if it differs from `trusted_offset_us`, and when it was first seen.
     jump: Option<(i64, Now)>,
-    /// Since this process started, the clock has agreed with `believed` at least once.
+    /// Since this process started, the clock has agreed with `trusted_offset_us` at least once.
     was_seen: bool,
 }
 
@@ -131,7 +131,7 @@ impl ClusterClockEstimator {
         }
     }
 
-    /// Begins a step. Returns whether `compare` must be called.
+    /// Begins a step. Returns whether `choose_majority_clock` must be called.
     pub fn tick(&mut self, own: Now) -> bool {
         self.own = own;
         self.compared.is_none_or(|last| {

@@ -1,8 +1,8 @@
 //! How long the core waits: its fixed delays, each with its reason, and `RetryTimer`. Delays of sockets are where they
 //! are used, for example in `peers::links`.
 //!
-//! A wrong delay makes the node slower or noisier, not unsafe, except `FOUND_AFTER_MS`. What an operator may want to
-//! change is not here, but in the node's configuration (`[timing]` and `[limits]`) or a setting of the cluster
+//! A wrong delay makes the node slower or noisier, not unsafe, except `CREATE_CLUSTER_AFTER_MS`. What an operator may
+//! want to change is not here, but in the node's configuration (`[timing]` and `[limits]`) or a setting of the cluster
 //! (`control::settings`). A wait that includes syncs or round trips also gets their measured time (`failover::speed`).
 
 use serde::{Deserialize, Serialize};
@@ -105,7 +105,7 @@ pub const FREE_SPACE_EVERY_MS: u64 = 1000;
 pub(crate) const SPACE_LIMIT_EVERY_MS: u64 = 100;
 /// A commit for which there is no disk space is refused after this time.
 pub(crate) const NO_SPACE_DELAY_MS: u64 = 200;
-/// Replaces `NO_SPACE_DELAY_MS` if an election can give the commit a master and voters with enough space.
+/// Replaces `NO_SPACE_REFUSAL_DELAY_MS` if an election can give the commit a master and voters with enough space.
 pub(crate) const SPACE_ELECTION_WAIT_MS: u64 = 5000;
 /// For how long the master reports a refused commit, unless there is space for it sooner.
 pub(crate) const NO_SPACE_REPORTED_MS: u64 = 300_000;

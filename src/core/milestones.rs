@@ -104,7 +104,7 @@ thread_local! {
     static WATCHER: Cell<Option<Watcher>> = const { Cell::new(None) };
 }
 
-/// Keeps the milestones of this thread from now on. The caller must [`take`] them after each step.
+/// Keeps the milestones of this thread from now on. The caller must call [`drain_milestones`] after each step.
 pub fn listen() {
     REACHED.set(Some(Vec::new()));
 }

@@ -30,7 +30,7 @@
 //! | `Register`, `ClientRequest`, `ClientReply`, their answers: epochs | as in the row above |
 //! | `FenceReport.position.generation`, first election | equal to that in the heartbeats of the same process |
 //! | `FenceReport.position` | always: if no node has that position, the elected master cannot open, and the next election asks again |
-//! | `Commit.session` | at most [`SESSION_MAX`]; a proxy's oids pass to that session, so a false number costs the true one its connection |
+//! | `Commit.session` | at most [`SESSION_NUMBER_MAX`]; a proxy's oids pass to that session, so a false number costs the true one its connection |
 //! | `ClientReply` seqs | at most [`SEQ_AHEAD_MAX`] after what this node and the master's heartbeat have; the request is repeated |
 //! | `ProbeReply.file_len` for a tool's list of files | always: that request waits for so many bytes, and is refused after its time limit |
 //! | `ClientReply.copy` | that of the last question, or 0; the question is repeated |
@@ -48,8 +48,9 @@
 //!
 //! **Claims.** Some facts only one peer can know: that this node has acknowledged an entry which its log lacks, or has
 //! promised an epoch which its disk lacks. Both mean that this node's disk was reset, and that it must not take part. A
-//! single message does not prove this. A claim is accepted when the same peer has made it [`CLAIM_REPEATS`] times over
-//! [`CLAIM_MS`] and has not said otherwise in between. A peer that is right repeats it with every heartbeat.
+//! single message does not prove this. A claim is accepted when the same peer has made it [`CLAIM_REPEATS_MIN`] times
+//! over [`CLAIM_DURATION_MS_MIN`] and has not said otherwise in between. A peer that is right repeats it with every
+//! heartbeat.
 
 use std::collections::BTreeMap;
 use std::fmt;

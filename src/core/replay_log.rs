@@ -1,8 +1,8 @@
 //! Records what a step of the core reads, and returns the same again in a replay (see `recorder`).
 //!
 //! A step reads files, and tables that grow with the database. A recording has neither. So every such access goes
-//! through [`read`], and the tables are marked `#[serde(skip)]`. Like `work`, the log is thread-local, so that no
-//! function has to pass it on.
+//! through [`record_or_replay`], and the tables are marked `#[serde(skip)]`. Like `work`, the log is thread-local, so
+//! that no function has to pass it on.
 
 use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
@@ -120,7 +120,7 @@ pub fn read<T: Serialize + DeserializeOwned>(access: impl FnOnce() -> T) -> T {
     value
 }
 
-/// Records the bytes that a [`read`] has put into `buf`. A replay puts them there.
+/// Records the bytes that a [`record_or_replay`] has put into `buf`. A replay puts them there.
 pub fn filled(buf: &mut [u8]) {
     match MODE.get() {
         ReplayLogMode::Off => {}
@@ -134,7 +134,7 @@ pub fn filled(buf: &mut [u8]) {
     }
 }
 
-/// Like [`read`] for bytes that were found in a table, without a copy unless this is a replay.
+/// Like [`record_or_replay`] for bytes that were found in a table, without a copy unless this is a replay.
 #[inline]
 pub fn borrowed(found: Option<&[u8]>) -> Option<Cow<'_, [u8]>> {
     match MODE.get() {

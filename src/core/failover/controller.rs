@@ -1,8 +1,8 @@
 //! Decides what the Raft leader proposes next, and why.
 //!
-//! The controller keeps no essential state: a new leader asks the voters again and comes to the same result. `decide`
-//! is called after every event and returns commands to propose and requests to send. A command that is proposed twice,
-//! or on an old state, is refused by the state itself.
+//! The controller keeps no essential state: a new leader asks the voters again and comes to the same result.
+//! `decide_next_actions` is called after every event and returns commands to propose and requests to send. A command
+//! that is proposed twice, or on an old state, is refused by the state itself.
 
 use std::collections::BTreeMap;
 
@@ -71,7 +71,7 @@ pub enum ControllerAction {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Controller {
     reports: BTreeMap<NodeId, VoterPositionReport>,
-    /// The fence that `reports` answer, and when this leader first saw it.
+    /// The fence that `position_reports` answer, and when this leader first saw it.
     fence: Option<(Epoch, Now)>,
     asked: BTreeMap<NodeId, RetryTimer>,
     proposed: Option<(Kind, RetryTimer)>,

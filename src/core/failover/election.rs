@@ -73,7 +73,7 @@ impl VoterPositionReport {
     }
 }
 
-/// What `decide` concludes from the reports received so far.
+/// What `decide_election` concludes from the reports received so far.
 #[derive(Debug, PartialEq)]
 pub enum ElectionOutcome {
     /// There are not enough reports.

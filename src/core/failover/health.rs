@@ -106,8 +106,8 @@ impl PeerHealthTable {
         (now.since_ms(*at) <= age_ms).then_some(beat)
     }
 
-    /// Records that something was received from the peer. This does not reset `refused`, since it may be the last
-    /// message of a dead process. A new process is recognised by its connection.
+    /// Records that something was received from the peer. This does not reset `connection_refused_at`, since it may be
+    /// the last message of a dead process. A new process is recognised by its connection.
     pub fn on_heard(&mut self, id: NodeId, now: Now) {
         if let Some(peer) = self.peers.get_mut(&id) {
             peer.heard = now;
@@ -162,7 +162,7 @@ impl PeerHealthTable {
         Some(finding)
     }
 
-    /// When `watch_master` must be called, in microseconds of the monotonic clock.
+    /// When `check_master_silence` must be called, in microseconds of the monotonic clock.
     pub fn watch_due_us(&self) -> Option<u64> {
         self.watch.due_us()
     }

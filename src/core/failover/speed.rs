@@ -47,8 +47,8 @@ pub struct ClusterSpeed {
 }
 
 impl ClusterSpeed {
-    /// Like `of`, for the voters in `state`. A witness makes no commit faster, so beside one the speed of the working
-    /// data nodes counts too. Otherwise a slow slave would be dropped, and could then not take over.
+    /// Like `of_fastest_majority`, for the voters in `state`. A witness makes no commit faster, so beside one the speed
+    /// of the working data nodes counts too. Otherwise a slow slave would be dropped, and could then not take over.
     pub fn in_cluster(
         (me, own): (NodeId, NodeSpeed),
         state: &State,

@@ -100,8 +100,8 @@ impl ControllerView<'_> {
         self.best_follower(master, |id, beat| is_ready(beat) && fit(id))
     }
 
-    /// Like `best_in_step`, among the voters whose files can grow to `end_offset`. If there is no better one, a voter
-    /// with a nearly full disk is accepted.
+    /// Like `best_in_sync_successor`, among the voters whose files can grow to `end_offset`. If there is no better one,
+    /// a voter with a nearly full disk is accepted.
     pub(super) fn best_with_space(&self, master: NodeId, end_offset: u64) -> Option<NodeId> {
         let has_space = |beat: &Beat| commit_space::can_grow_to(beat, end_offset);
         let works = |beat: &Beat| commit_space::works_apart_from_space(beat) && !beat.leaving;

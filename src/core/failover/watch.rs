@@ -19,7 +19,7 @@ use crate::types::{NodeId, Now};
 const BUSY_SILENCE_MS: u64 = 15;
 const IDLE_SILENCE_MS: u64 = PULSE_EVERY_MS + 10;
 const QUESTIONS: u64 = 2;
-/// The timeout for each answer is at least this, and at least `MARGIN` times the worst recent delay.
+/// The timeout for each answer is at least this, and at least `WORST_DELAY_FACTOR` times the worst recent delay.
 const ANSWER_MS_MIN: u64 = 20;
 const MARGIN: u64 = 2;
 const MEASURE_EVERY_MS: u64 = 1000;
@@ -161,7 +161,7 @@ impl MasterSilenceWatch {
         Some(WatchAction::Ask)
     }
 
-    /// When `look` must be called, in microseconds of the monotonic clock.
+    /// When `probe_or_declare_overdue` must be called, in microseconds of the monotonic clock.
     pub fn due_us(&self) -> Option<u64> {
         self.due_us
     }

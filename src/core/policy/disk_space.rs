@@ -20,7 +20,7 @@ pub fn for_pack(file_bytes: u64, garbage_bytes: u64) -> u64 {
     live.saturating_add(live / 4).saturating_add(FREE_BYTES_MIN)
 }
 
-/// Like `for_pack`, for a base whose length is known.
+/// Like `needed_for_pack`, for a base whose length is known.
 pub fn for_base(base_bytes: u64) -> u64 {
     for_pack(base_bytes, 0)
 }

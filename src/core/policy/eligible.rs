@@ -1,14 +1,14 @@
 //! Decides which nodes may become master, and which of several does.
 //!
-//! **Who may.** [`is_meant_to_lead`] is what administrators have set, and [`is_ready`] is the node's condition
-//! according to its heartbeat. An election checks the former, and takes the condition from the node's report, which is
-//! newer (`failover::election::VoterPositionReport`). [`electable`] checks the same for `ctl promote` and the
-//! status, and gives the reason.
+//! **Who may.** [`is_allowed_to_be_master`] is what administrators have set, and [`is_fit_to_take_over`] is the node's
+//! condition according to its heartbeat. An election checks the former, and takes the condition from the node's report,
+//! which is newer (`failover::election::VoterPositionReport`). [`check_electable`] checks the same for `ctl promote`
+//! and the status, and gives the reason.
 //!
 //! **The order.** Elections, the choice of a transfer target for a working master, and the status compare nodes as
 //! [`CandidateRank`]s. The first difference decides:
 //!
-//! 1. the greater position (epoch, then seq), unless [`position_counts`] says that it does not matter;
+//! 1. the greater position (epoch, then seq), unless [`is_position_compared`] says that it does not matter;
 //! 2. a node that reports no failure;
 //! 3. a node that is not passed over;
 //! 4. the node that was asked for;
@@ -16,8 +16,8 @@
 //! 6. the present master;
 //! 7. the lower node number.
 //!
-//! **Passed over.** Drained and paused nodes are the last resort: [`best`] leaves them out while another candidate
-//! works. Their reports still count, so the elected node fetches what only they have.
+//! **Passed over.** Drained and paused nodes are the last resort: [`best_candidate`] leaves them out while another
+//! candidate works. Their reports still count, so the elected node fetches what only they have.
 
 use std::cmp::{Ordering, Reverse};
 
@@ -123,8 +123,8 @@ pub fn undrained(
     }
 }
 
-/// Whether an election can choose `member`. In contrast to [`eligible`], a node that reports a failure can be elected,
-/// if no better one has its position.
+/// Whether an election can choose `member`. In contrast to [`check_promotable`], a node that reports a failure can be
+/// elected, if no better one has its position.
 pub fn electable(member: &EligibilityFacts, beat: &Beat) -> Result<(), IneligibleReason> {
     match member.role {
         Role::Witness => return Err(IneligibleReason::Witness),
@@ -163,7 +163,7 @@ pub fn damage(beat: &Beat) -> Option<&BadBlocks> {
     beat.rot.iter().flat_map(|rot| &rot.bad).find(|bad| bad.generation == current)
 }
 
-/// Like `damage`, unless the damaged blocks are verified to hold only garbage. Elections ignore such damage.
+/// Like `unrepaired_damage`, unless the damaged blocks are verified to hold only garbage. Elections ignore such damage.
 pub fn harmful_damage(beat: &Beat) -> Option<&BadBlocks> {
     damage(beat).filter(|bad| bad.content() != DamageContent::Garbage)
 }
@@ -203,7 +203,7 @@ pub struct CandidateRank {
     pub order: (Epoch, Seq),
     /// The node reports a failure, such as a full disk.
     pub failing: bool,
-    /// The node is drained or paused (see [`CandidateRank::during`]).
+    /// The node is drained or paused (see [`CandidateRank::with_maintenance`]).
     pub passed_over: bool,
     /// The fence names this node.
     pub requested: bool,
@@ -245,7 +245,7 @@ pub fn best(candidates: &[CandidateRank], reason: Reason) -> Option<&CandidateRa
 }
 
 impl CandidateRank {
-    /// Fills in `passed_over`. A paused node may stay master, and may be promoted.
+    /// Fills in `is_drained_or_paused`. A paused node may stay master, and may be promoted.
     pub fn during(self, maintenance: &Maintenance) -> CandidateRank {
         let stays_slave = maintenance.is_paused(self.node) && !self.master && !self.requested;
         CandidateRank { passed_over: stays_slave || maintenance.is_drained(self.node), ..self }

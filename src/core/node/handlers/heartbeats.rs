@@ -183,7 +183,7 @@ impl HeartbeatSender {
         cx.is_heartbeat_soon() || other_members(cx).iter().any(due)
     }
 
-    /// `beat` must have a report if [`HeartbeatSender::reports`] returns true.
+    /// `beat` must have a report if [`HeartbeatSender::is_report_due`] returns true.
     pub fn send(&mut self, beat: &Beat, cx: &mut Context) {
         self.sent = Some(cx.now);
         let soon = cx.is_heartbeat_soon();

@@ -72,7 +72,8 @@ struct ReconstructionBackoff {
 #[derive(Serialize, Deserialize)]
 struct ReconstructionAttempt {
     damaged: ReconstructTarget,
-    /// The nodes that remain to be compared. The comparison with the last one is in progress, and has reached `offset`.
+    /// The nodes that remain to be compared. The comparison with the last one is in progress, and has reached
+    /// `compare_offset`.
     peers: Vec<NodeId>,
     offset: u64,
     copies: BTreeMap<NodeId, Patches>,

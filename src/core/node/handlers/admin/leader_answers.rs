@@ -73,7 +73,8 @@ fn ask_other(
         }
         Some(Verb::SetPause(pause)) => ask_pause(&pause, asked_by, seen, cx),
         Some(Verb::NoteHook(hook)) => {
-            let ran = HookRan { node: request_id.node, failed: hook.failed, text: hook.text, asked_by };
+            let ran =
+                HookRan { node: request_id.node, failed: hook.failed, text: hook.text, asked_by };
             Ok(AdminRequestPlan::For(CommandKind::HookRan(ran)))
         }
         Some(Verb::SchedulePromote(promote)) => ask_schedule(promote, asked_by, seen, cx),

@@ -38,7 +38,7 @@ impl GrowthMeter {
         }
     }
 
-    /// Notes the length of the file. `recent_bytes` then estimates the growth of the last `window_ms`.
+    /// Notes the length of the file. `recent_growth_bytes` then estimates the growth of the last `window_ms`.
     pub fn update(&mut self, generation: Generation, file_bytes: u64, window_ms: u64, now: Now) {
         let grown = self.unseen_bytes(generation, file_bytes);
         let passed_ms = self.last.map_or(0, |(_, _, at)| now.since_ms(at)).min(window_ms);

@@ -151,9 +151,9 @@ impl GenerationHandler {
     /// Takes the next generation's file if it is complete and was elected. The caller must make it the current file.
     pub fn take_elected(&mut self, cx: &mut Context) -> Option<NextGenerationFile> {
         if !local_file::next_is_elected(cx) || cx.file.next_complete().is_none() {
-return None;
-}
-let next = cx.file.take_next()?;
+            return None;
+        }
+        let next = cx.file.take_next()?;
         self.pack.forget_building();
         Some(next)
     }

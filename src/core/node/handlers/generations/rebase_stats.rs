@@ -108,7 +108,7 @@ impl RebaseStats {
         run.sample(now);
     }
 
-    /// Sets the progress of the activity that was begun with `at`.
+    /// Sets the progress of the activity that was begun with `set_progress`.
     pub fn at_permille(&mut self, permille: u32, now: Now) {
         let Some(run) = &mut self.run else { return };
         run.done = run.total / 1000 * u64::from(permille.min(1000));

@@ -184,7 +184,9 @@ impl GenerationHandler {
         let now = cx.now;
         let Some(fetch) = &mut self.tail_fetch else { return };
         let sent_at = match &fetch.stage {
-            TailFetchStage::Probing { sent_at, .. } | TailFetchStage::Fetching { sent_at } => *sent_at,
+            TailFetchStage::Probing { sent_at, .. } | TailFetchStage::Fetching { sent_at } => {
+                *sent_at
+            }
             TailFetchStage::Writing => return,
             TailFetchStage::Resting { since, ms } if now.since_ms(*since) < *ms => return,
             TailFetchStage::Resting { .. } => {

@@ -57,7 +57,7 @@ pub struct ConnectedProxies {
     known: BTreeSet<BootId>,
     /// The members that keep data, as they are reported to proxies.
     members: Vec<Member>,
-    /// When `known` and `members` were last brought up to date.
+    /// When `verified_proxies` and `data_members` were last brought up to date.
     learned: RetryTimer,
 }
 

@@ -16,7 +16,7 @@ const HELD_MAX: usize = 512;
 const PIECE_BYTES_MIN: usize = 64;
 const PIECE_BYTES_MAX: usize = 1 << 20;
 
-/// The first record of a load, as of `at`.
+/// The first record of a load, as of `as_of_seq`.
 #[derive(Serialize, Deserialize)]
 pub struct LongRecord {
     pub(super) load: pb::Load,

@@ -95,7 +95,7 @@ struct PendingBlockRequest {
     at: Now,
     offset: u64,
     len: u64,
-    /// How often the peer has answered that it is busy. While `rests` is true, the peer is not asked.
+    /// How often the peer has answered that it is busy. While `is_backing_off` is true, the peer is not asked.
     busy: u32,
     rests: bool,
 }
@@ -106,7 +106,8 @@ impl RepairTask {
     }
 
     pub(super) fn due_us(&self) -> Option<u64> {
-        let (RepairStage::Listing { outstanding, .. } | RepairStage::Asking { outstanding, .. }) = &self.stage
+        let (RepairStage::Listing { outstanding, .. } | RepairStage::Asking { outstanding, .. }) =
+            &self.stage
         else {
             return None;
         };
@@ -177,7 +178,8 @@ impl BlockRepair {
             return self.verify_fetched_blocks(peer, patches, cx);
         };
         let busy = outstanding.as_ref().map_or(0, |request| request.busy);
-        *outstanding = Some(PendingBlockRequest { of: peer, at: now, offset, len, busy, rests: false });
+        *outstanding =
+            Some(PendingBlockRequest { of: peer, at: now, offset, len, busy, rests: false });
         let request = pb::RepairRequest {
             id: case.id,
             generation: case.generation.0,
@@ -319,7 +321,11 @@ impl BlockRepair {
 
     pub(super) fn verify_own_blocks(&mut self, cx: &mut Context) {
         if self.wants_list(cx) {
-            let stage = RepairStage::Listing { outstanding: None, parts: None, failed_peers: BTreeSet::new() };
+            let stage = RepairStage::Listing {
+                outstanding: None,
+                parts: None,
+                failed_peers: BTreeSet::new(),
+            };
             return self.set_case_stage(stage);
         }
         let Some(case) = &mut self.case else { return };
@@ -411,7 +417,10 @@ impl BlockRepair {
             RepairStage::Asking { from: Some(_), outstanding: None } => self.ask(cx),
             RepairStage::Asking { from: None, outstanding: None } => match self.next_peer(cx) {
                 Some(peer) => {
-                    self.set_case_stage(RepairStage::Asking { from: Some(peer), outstanding: None });
+                    self.set_case_stage(RepairStage::Asking {
+                        from: Some(peer),
+                        outstanding: None,
+                    });
                     self.ask(cx);
                 }
                 None => {

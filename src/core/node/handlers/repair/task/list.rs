@@ -30,7 +30,9 @@ impl BlockRepair {
     pub(super) fn poll_list(&mut self, cx: &mut Context) {
         let now = cx.now;
         let Some(case) = &mut self.case else { return };
-        let RepairStage::Listing { outstanding, parts, failed_peers } = &mut case.stage else { return };
+        let RepairStage::Listing { outstanding, parts, failed_peers } = &mut case.stage else {
+            return;
+        };
         let mut busy = 0;
         if let Some(pending) = outstanding {
             let waited_ms = now.since_ms(pending.at);
@@ -46,7 +48,8 @@ impl BlockRepair {
                 }
             }
         }
-        let is_usable = |id: &NodeId| *id != cx.setup.id && !failed_peers.contains(id) && is_alive(*id, cx);
+        let is_usable =
+            |id: &NodeId| *id != cx.setup.id && !failed_peers.contains(id) && is_alive(*id, cx);
         let peer = cx.control.data_members().map(|member| member.id).find(is_usable);
         let Some(peer) = peer else {
             case.without_list = true;
@@ -75,9 +78,12 @@ impl BlockRepair {
         let Some(case) = self.case.as_mut().filter(|case| case.id == answer.id) else {
             return false;
         };
-        let RepairStage::Listing { outstanding, parts, failed_peers } = &mut case.stage else { return true };
+        let RepairStage::Listing { outstanding, parts, failed_peers } = &mut case.stage else {
+            return true;
+        };
         let next = parts.as_ref().map_or(0, PartialHashList::next);
-        let Some(request) = outstanding.as_mut().filter(|request| request.of == from && !request.rests)
+        let Some(request) =
+            outstanding.as_mut().filter(|request| request.of == from && !request.rests)
         else {
             return true;
         };
