@@ -46,7 +46,7 @@ def thirteen_commands():
 
 def readme_commands():
     install, serve, invite, join, join_proxy = (
-        line.split('#')[0].strip() for line in block(ROOT / 'README.md', '# packmaster').splitlines())
+        line.split('#')[0].strip() for line in block(ROOT / 'README.md', '## Install').splitlines())
     return [*((install, host) for host in ('db1', 'db2', 'db3', 'app')), (serve, 'db1'), (invite, 'db1'), (join, 'db2'),
             (invite, 'db1'), (join, 'db3'), (f'{invite} --proxy', 'db1'), (join_proxy, 'app')]
 

@@ -26,7 +26,7 @@ use crate::guides::block;
 #[test]
 fn the_five_lines_of_the_readme_survive_the_first_host() {
     let Some(mut hosts) = Hosts::new() else { return };
-    let text = block("README.md", "# packmaster").replace("sudo ", "").replace(" --service", "");
+    let text = block("README.md", "## Install").replace("sudo ", "").replace(" --service", "");
     let lines = Vec::from_iter(text.lines().map(|line| line.split("  #").next().unwrap().trim()));
     let [_, serve, invite, join, proxy] = lines[..] else { panic!("{text}") };
     if let Ok(wheel) = std::env::var("PACKMASTER_WHEEL") {
